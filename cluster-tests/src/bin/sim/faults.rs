@@ -1,5 +1,6 @@
 //! What can be done to the cluster, and how each fault is undone.
 
+pub(crate) mod batches;
 pub mod indexes;
 mod state_machines;
 
@@ -7,6 +8,7 @@ use crate::check::{HeaderHarm, Model};
 use crate::history::note;
 use crate::world::bucket::Trouble;
 use crate::world::drive::{CAPACITY_BYTES, Pauses, Stall};
+use crate::world::io_errors::FailingChange;
 use crate::world::{Host, Link, Machine, Millis, Rng, Stop, World};
 
 #[derive(Debug, Clone, Copy)]
@@ -45,6 +47,9 @@ pub enum Fault {
     /// In a partition with several replicas that is not compacted.
     DamageHeader(HeaderHarm),
     DamageStateMachines,
+    /// A quarter of the reads of replicas' files fail.
+    FailingReads,
+    FailingChange(FailingChange),
     Bucket(Trouble),
     DiskStall(Stall),
     /// The connections that the node dials to its peers are dropped.
@@ -242,6 +247,14 @@ impl Fault {
             Self::DamageStateMachines => {
                 state_machines::damage(world, host, rng);
                 later(|_| {})
+            }
+            Self::FailingReads => {
+                world.machine(host).drive.io_errors().failing_reads = Some(rng.fork());
+                later(|machine| machine.drive.io_errors().failing_reads = None)
+            }
+            Self::FailingChange(change) => {
+                world.machine(host).drive.io_errors().failing_change = Some(change);
+                later(|machine| machine.drive.io_errors().failing_change = None)
             }
             Self::DiskStall(stall) => {
                 world.machine(host).drive.set_stall(Some(stall));

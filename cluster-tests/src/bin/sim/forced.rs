@@ -2,7 +2,7 @@
 //!
 //! They change only the workload, the settings and the faults. The product and the invariants are those of any other run.
 
-use crate::plan::{Plan, expiry, forced as plans, order};
+use crate::plan::{Plan, expiry, forced as plans, order, repair};
 use crate::scenario::{self, cuts::forced as cuts};
 use crate::workload::kafka::group::Protocol;
 use crate::workload::mirror::{changes, forced as scripts};
@@ -13,7 +13,7 @@ use crate::{clones, mirror};
 type Scenario = (&'static str, fn(u64));
 
 #[rustfmt::skip]
-pub(crate) const SCENARIOS: [Scenario; 37] = [
+pub(crate) const SCENARIOS: [Scenario; 38] = [
     ("slow-election", |seed| run_plan(seed, plans::slow_election())),
     ("flipped-bits", |seed| run_plan(seed, plans::flipped_bits())),
     ("trimmed-while-down", |seed| run_plan(seed, plans::trimmed_while_down())),
@@ -41,6 +41,7 @@ pub(crate) const SCENARIOS: [Scenario; 37] = [
     ("cut-off-retention", |seed| scenario::expiry::run(seed, expiry::cut_off_retention)),
     ("cut-off-compaction", |seed| scenario::expiry::run(seed, expiry::cut_off_compaction)),
     ("aged-headers", |seed| scenario::expiry::run(seed, expiry::aged_headers)),
+    ("holes-before-zeros", |seed| scenario::repair::run(seed, repair::holes_before_zeros)),
     ("wrong-bucket", clones::read_from_wrong_bucket),
     ("missed-tombstone", |seed| mirror::run_script(seed, scripts::missed_tombstone)),
     ("deposed-copier", |seed| mirror::run_script(seed, scripts::deposed_copier)),

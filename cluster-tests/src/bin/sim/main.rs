@@ -27,6 +27,7 @@ use imprint_raft::planted::Bug;
 use tracing_subscriber::filter::Targets;
 
 use crate::plan::expiry::ExpiryPlan;
+use crate::plan::repair::RepairPlan;
 
 /// Deterministic cluster simulator. Exits with 1 if an invariant is violated.
 #[derive(Parser)]
@@ -215,6 +216,9 @@ struct Variant {
     /// Let records expire while settings change, nodes are cut off or repaired and headers are damaged, in a run of its own
     #[arg(long, conflicts_with_all = ["break_sync", "flip_bit", "damage_indexes", "transactions", "kafka", "consumer_protocol", "compaction", "past", "lean", "queues", "lasting", "clones", "mirror", "schemas", "scenario"])]
     expiry: bool,
+    /// Damage all replicas at once, fail disk calls, and lose a volume or a majority, in a run of its own
+    #[arg(long, conflicts_with_all = ["break_sync", "flip_bit", "damage_indexes", "transactions", "kafka", "consumer_protocol", "compaction", "past", "lean", "queues", "lasting", "clones", "mirror", "schemas", "expiry", "scenario"])]
+    repair: bool,
     /// Run a short scenario that forces one rare situation, in place of the usual workload and faults
     #[arg(long, value_name = "NAME", value_parser = forced::SCENARIOS.map(|(name, _)| name), conflicts_with_all = ["break_sync", "flip_bit", "transactions", "kafka", "consumer_protocol", "compaction", "past", "lean", "queues", "lasting", "clones", "mirror", "schemas"])]
     scenario: Option<String>,
@@ -246,6 +250,7 @@ impl Variant {
         arguments.extend(self.changes.then(|| "--changes".to_owned()));
         arguments.extend(self.schemas.then(|| "--schemas".to_owned()));
         arguments.extend(self.expiry.then(|| "--expiry".to_owned()));
+        arguments.extend(self.repair.then(|| "--repair".to_owned()));
         arguments.extend(
             self.scenario
                 .iter()
@@ -286,6 +291,7 @@ fn main() -> ExitCode {
             } => forced::run(name, seed),
             Variant { cuts: true, .. } => scenario::cuts::run(seed),
             Variant { expiry: true, .. } => scenario::expiry::run(seed, ExpiryPlan::draw),
+            Variant { repair: true, .. } => scenario::repair::run(seed, RepairPlan::draw),
             Variant { clones: true, .. } => clones::run(seed),
             Variant { changes: true, .. } => mirror::run_changes(seed),
             Variant { mirror: true, .. } => mirror::run(seed),

@@ -6,6 +6,7 @@ pub(crate) mod expiry;
 pub(crate) mod forced;
 mod indexes;
 pub(crate) mod order;
+pub(crate) mod repair;
 
 use std::ops::Range;
 

@@ -3,6 +3,7 @@
 pub mod cuts;
 pub mod expiry;
 mod past;
+pub(crate) mod repair;
 
 use std::rc::Rc;
 
@@ -353,12 +354,18 @@ impl Scenario {
     }
 
     fn inject_faults(&mut self, plan: &Plan) {
+        self.inject_faults_and(plan, |_, _| {});
+    }
+
+    /// `more` is called as often as the plan is looked at, with the time since its start.
+    fn inject_faults_and(&mut self, plan: &Plan, mut more: impl FnMut(&mut Self, Millis)) {
         let began = now();
         let mut pending: Vec<_> = plan.actions.iter().collect();
         let mut active: Vec<(Millis, Fault, Host, Undo)> = Vec::new();
         while now() - began < plan.duration {
             self.advance();
             let time = now() - began;
+            more(self, time);
             self.set_activity(if plan.idle.contains(&time) {
                 Activity::Idle
             } else {

@@ -3,6 +3,8 @@
 //! Whenever an acknowledgement, a read or a replica claims that an offset is committed, the model grows up to that offset from
 //! the synced bytes of the voters' disks. A batch that no majority holds at that moment is a violation.
 
+mod repair;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 

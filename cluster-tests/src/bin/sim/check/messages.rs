@@ -3,19 +3,41 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use imprint_client::records_of;
+use imprint_client::{Record, records_of};
 use imprint_proto::batch::StampedBatch;
 
 use super::Invariant::{DenseOffsets, Integrity, NoDuplicate, NoPhantom, ProducerOrder, RealTime};
 use super::Partition;
 use super::content::{Content, HEADER_BODY_BYTES, body};
 use super::producers::Producers;
-use super::queue::KeyValue;
 use crate::history::{note, require, violated};
 
-/// Counts the messages sent to a partition. It is the first eight bytes of the payload.
+/// Holds the label of a message whose id the library chooses.
+pub(crate) const LABEL_HEADER: &str = "label";
+/// The upper half of every label.
+const LABEL_MARK: u128 = u64::from_be_bytes(*b"labelled") as u128;
+
+/// Counts the messages sent to a partition. It is the first eight bytes of the payload, unless the message has a label.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MessageId(usize);
+
+impl MessageId {
+    /// Names a message whatever its payload is.
+    pub(crate) fn label(self) -> u128 {
+        (LABEL_MARK << 64) | self.0 as u128
+    }
+
+    fn of(record: &Record<'_>) -> Self {
+        let header = record.header(LABEL_HEADER).and_then(<[u8]>::first_chunk);
+        let label = header.map_or(record.id(), |label| u128::from_be_bytes(*label));
+        let id = match body(record).first_chunk() {
+            _ if label >> 64 == LABEL_MARK => label as u64,
+            Some(id) => u64::from_le_bytes(*id),
+            None => u64::MAX,
+        };
+        Self(id as usize)
+    }
+}
 
 struct Sent {
     payload: Bytes,
@@ -70,8 +92,18 @@ impl Messages {
             false => len,
         };
         let payload = Bytes::from(pattern.repeat(len.div_ceil(pattern.len())));
+        (self.add(payload.clone(), ordered_by, not_before), payload)
+    }
+
+    pub(super) fn add(
+        &mut self,
+        payload: Bytes,
+        ordered_by: Option<usize>,
+        not_before: u64,
+    ) -> MessageId {
+        let id = self.next_id();
         self.sent.push(Sent {
-            payload: payload.clone(),
+            payload,
             ordered_by,
             not_before,
             refused: false,
@@ -79,7 +111,19 @@ impl Messages {
             offsets: Vec::new(),
             producer: None,
         });
-        (id, payload)
+        id
+    }
+
+    /// The log is about to be read again from its start, and may end earlier.
+    pub(super) fn forget_offsets(&mut self) {
+        for sent in &mut self.sent {
+            (sent.not_before, sent.producer) = (0, None);
+            sent.offsets.clear();
+        }
+        *self = Self {
+            sent: std::mem::take(&mut self.sent),
+            ..Self::new(None, self.is_keyed)
+        };
     }
 
     pub fn next_id(&self) -> MessageId {
@@ -134,7 +178,7 @@ impl Messages {
         for piece in batch.expand(0) {
             let piece = piece.unwrap_or_else(|error| violated!(Integrity, "{partition}: {error}"));
             for record in records_of(&piece) {
-                self.store(partition, (record.key(), body(&record)), producer);
+                self.store(partition, &record, producer);
                 self.times_ms
                     .push((record.origin_timestamp_us / 1000) as i64);
             }
@@ -149,17 +193,9 @@ impl Messages {
         self.producers.committed(partition, batch, ids);
     }
 
-    fn store(
-        &mut self,
-        partition: &Partition,
-        (key, payload): KeyValue<'_>,
-        producer: Option<u64>,
-    ) {
+    fn store(&mut self, partition: &Partition, record: &Record<'_>, producer: Option<u64>) {
         let offset = self.stored.len() as u64;
-        let id = payload
-            .first_chunk()
-            .map_or(u64::MAX, |id| u64::from_le_bytes(*id));
-        let id = MessageId(id as usize);
+        let (id, key, payload) = (MessageId::of(record), record.key(), body(record));
         let Some(sent) = self
             .sent
             .get_mut(id.0)

@@ -28,7 +28,9 @@ use std::fmt;
 
 use crate::world::Host;
 
+pub(crate) use disks::StoredBatch;
 pub use log::{HeaderHarm, Log, Partition};
+pub(crate) use messages::LABEL_HEADER;
 pub use messages::MessageId;
 
 /// `docs/simulator.md` states each in full.
@@ -85,6 +87,8 @@ pub enum Invariant {
     OnlyExpiredDeleted,
     ExpiredGo,
     StateAdvances,
+    IntactIsReadable,
+    NoRecordSkipped,
 }
 
 impl fmt::Display for Invariant {
@@ -141,6 +145,8 @@ impl fmt::Display for Invariant {
             Self::OnlyExpiredDeleted => "I48 (only what has expired is deleted)",
             Self::ExpiredGo => "I49 (expired records go)",
             Self::StateAdvances => "I50 (no published state goes back)",
+            Self::IntactIsReadable => "I51 (an intact batch is readable)",
+            Self::NoRecordSkipped => "I52 (no group skips a record)",
         })
     }
 }
@@ -159,6 +165,7 @@ pub struct Model {
     pub expiry: expiry::Expiry,
     pub quorums: quorums::Quorums,
     pub index_copies: crate::faults::indexes::Copies,
+    pub(crate) hits: crate::faults::batches::Hits,
     /// The machines that an operator has seen as members, and those whose removal was requested.
     pub admitted: BTreeSet<Host>,
     pub asked_to_leave: BTreeSet<Host>,

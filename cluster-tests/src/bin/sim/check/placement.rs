@@ -22,6 +22,13 @@ impl Model {
         staying.filter(|other| **other != host).count()
     }
 
+    /// A forced recovery has made a new cluster, whose controller may have a shorter log.
+    pub(crate) fn forget_members(&mut self) {
+        self.controller_commit = 0;
+        self.registered.clear();
+        self.removed.clear();
+    }
+
     pub fn follow_placement(&mut self, world: &mut World) {
         let states = world.started().filter_map(|(_, node)| {
             Some((node.groups.get(0)?.commit_offset(), node.core.controller()))

@@ -22,7 +22,7 @@ const HANG: Millis = 9000;
 pub(super) const RECORDED_WITHIN: Millis = 5000;
 
 impl Scenario {
-    fn finish<F: Future<Output = ()> + 'static>(
+    pub(super) fn finish<F: Future<Output = ()> + 'static>(
         &mut self,
         what: &str,
         work: impl FnOnce(Actor) -> F,
@@ -31,7 +31,7 @@ impl Scenario {
         self.join(Liveness, now() + PATIENCE, &[task], what);
     }
 
-    fn run_for(&mut self, time: Millis) {
+    pub(super) fn run_for(&mut self, time: Millis) {
         let until = now() + time;
         while now() < until {
             self.advance();

@@ -8,7 +8,7 @@ use imprint_client::{GroupError, GroupOptions, TopicPartition, v1};
 use super::readers::check_read_error;
 use super::{Actor, sleep};
 use crate::check::Invariant::ConsumerGroups;
-use crate::check::Partition;
+use crate::check::{Log, Partition};
 use crate::history::{note, require};
 
 /// Its members read all topics.
@@ -16,11 +16,11 @@ const READERS: &str = "readers";
 /// It has no members, so anybody may commit.
 const MANUAL: &str = "manual";
 
-/// Joins, reads for a while, leaves with or without a last commit, and joins again.
-pub async fn member(actor: &Actor) {
+/// Joins, reads for a while, leaves with or without a last commit, and joins again. `check` gets each offset that it receives.
+pub async fn member(actor: &Actor, check: fn(&Log, u64)) {
     loop {
         sleep(actor.rng.within(1..400)).await;
-        match session(actor).await {
+        match session(actor, check).await {
             Ok(()) => note!("{actor} left the consumer group"),
             Err(GroupError::Read { error, .. }) => check_read_error(actor, &error),
             Err(error) => {
@@ -38,7 +38,7 @@ pub async fn member(actor: &Actor) {
     }
 }
 
-async fn session(actor: &Actor) -> Result<(), GroupError> {
+async fn session(actor: &Actor, check: fn(&Log, u64)) -> Result<(), GroupError> {
     let partitions = actor.partitions();
     let mut topics: Vec<&str> = partitions
         .iter()
@@ -61,6 +61,7 @@ async fn session(actor: &Actor) -> Result<(), GroupError> {
         let mut model = actor.model();
         let log = model.log_named(&message.partition.topic, message.partition.partition);
         log.read_message(message.offset, &message.payload);
+        check(log, message.offset);
         log.delivered.insert(message.offset);
     }
     if actor.rng.one_in(2) {

@@ -10,6 +10,7 @@ pub mod past;
 pub mod probes;
 pub mod queue;
 mod readers;
+pub(crate) mod repair;
 pub mod schemas;
 pub mod settings;
 pub mod tables;
@@ -46,6 +47,10 @@ pub enum Role {
     Sender,
     /// Sends to each partition at its own pace, so that one without a leader does not hold up the others.
     SteadyWriter,
+    /// Sends payloads that are empty, all zeros or end in zeros.
+    ZeroSender,
+    /// An idempotent producer of such payloads, one to a batch.
+    ZeroProducer,
     /// Sends committed batches of idempotent producers again, like a long-delayed retry.
     Duplicator,
     /// Polls random replicas, linearizably or not.
@@ -61,6 +66,8 @@ pub enum Role {
     /// Deletes topics that have objects in the bucket.
     TopicDropper,
     GroupMember,
+    /// The only member of its group, which checks each offset against those that the group has received.
+    GaplessMember,
     /// Commits offsets, valid or not, and watches the committed offsets.
     Committer,
     Trimmer,
@@ -115,6 +122,8 @@ impl Role {
             Self::Producer => writers::produce(&actor).await,
             Self::Sender => writers::send(&actor).await,
             Self::SteadyWriter => writers::send_steadily(&actor).await,
+            Self::ZeroSender => writers::zeros::send(&actor).await,
+            Self::ZeroProducer => writers::zeros::produce(&actor).await,
             Self::Duplicator => writers::duplicate(&actor).await,
             Self::Reader => readers::poll(&actor).await,
             Self::Consumer => readers::consume(&actor).await,
@@ -122,7 +131,8 @@ impl Role {
             Self::AbortReader => Box::pin(tables::read_aborted(&actor)).await,
             Self::OldReader => Box::pin(tiering::read_old(&actor)).await,
             Self::TopicDropper => Box::pin(tiering::drop_topics(&actor)).await,
-            Self::GroupMember => consumer_groups::member(&actor).await,
+            Self::GroupMember => consumer_groups::member(&actor, |_, _| {}).await,
+            Self::GaplessMember => consumer_groups::member(&actor, Log::require_none_skipped).await,
             Self::Committer => consumer_groups::commit(&actor).await,
             Self::Operator(operator) => operator.run(&actor).await,
             Self::Trimmer => admin::trim(&actor).await,
@@ -163,7 +173,10 @@ impl Role {
     pub fn is_group_member(self) -> bool {
         matches!(
             self,
-            Self::GroupMember | Self::KafkaGroupMember(_) | Self::KafkaLastingMember { .. }
+            Self::GroupMember
+                | Self::GaplessMember
+                | Self::KafkaGroupMember(_)
+                | Self::KafkaLastingMember { .. }
         )
     }
 

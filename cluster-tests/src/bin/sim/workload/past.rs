@@ -15,7 +15,7 @@ fn succeeds<T>(what: &str, result: Result<T, ClientError>) -> T {
 }
 
 /// Repeats a call while it fails. The scenario's deadline ends that.
-async fn repeat<T>(actor: &Actor, call: impl AsyncFn() -> Result<T, ClientError>) -> T {
+pub(super) async fn repeat<T>(actor: &Actor, call: impl AsyncFn() -> Result<T, ClientError>) -> T {
     loop {
         match call().await {
             Ok(reply) => return reply,
@@ -74,7 +74,7 @@ pub async fn leave_and_return(actor: Actor, topic: String) {
     wait_for_moves(&actor).await;
 }
 
-async fn wait_for_moves(actor: &Actor) {
+pub(super) async fn wait_for_moves(actor: &Actor) {
     let list = async || actor.client.admin().list_moves().await;
     while !repeat(actor, list).await.moves.is_empty() {
         sleep(100).await;

@@ -1,5 +1,7 @@
 //! Clients that append.
 
+pub(crate) mod zeros;
+
 use std::error::Error;
 use std::time::Duration;
 

@@ -9,10 +9,11 @@ use std::sync::Arc;
 use imprint_raft::disk::sim::Call;
 use imprint_raft::disk::{Disk, DiskWatch, Offload, OpenMode, SimDisk, Space};
 use imprint_raft::journal::history::is_manifest_file;
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
+use super::io_errors::IoErrors;
 use super::job_thread::JobThread;
-use super::{Millis, Rng, now};
+use super::{Millis, Rng, Stop, now};
 use crate::check::lives::Lives;
 
 pub const DATA_DIR: &str = "/data";
@@ -80,6 +81,9 @@ struct State {
     /// The changes that still succeed, and what happens in place of the next.
     fuse: Option<(u64, Job)>,
     halted: bool,
+    io_errors: IoErrors,
+    /// Set once the process has exited after an I/O error.
+    exit: Option<Stop>,
     /// The calls are not the node's.
     is_tampering: bool,
     pauses: Option<Pauses>,
@@ -123,6 +127,11 @@ impl State {
         if path.extension().is_some_and(|kind| kind == "wal") {
             self.replaying = matches!(call, Call::Open | Call::Stat | Call::Read)
                 && (self.replaying || call == Call::Read);
+        }
+        if !self.halted
+            && let Some(error) = self.io_errors.fail(call, path)
+        {
+            return Some(error);
         }
         if matches!(call, Call::Open | Call::Stat | Call::Read) {
             return None;
@@ -291,6 +300,22 @@ impl Drive {
         self.state.lock().fuse = Some((changes, Box::new(on_halt)));
     }
 
+    pub(crate) fn io_errors(&self) -> MappedMutexGuard<'_, IoErrors> {
+        MutexGuard::map(self.state.lock(), |state| &mut state.io_errors)
+    }
+
+    /// Takes no more changes from a process that exits. False if no failed change entitles it to that.
+    pub(super) fn halt_for_exit(&self) -> bool {
+        let mut state = self.state.lock();
+        state.exit = state.io_errors.allowed_exit();
+        state.halted |= state.exit.is_some();
+        state.exit.is_some()
+    }
+
+    pub(super) fn exit(&self) -> Option<Stop> {
+        self.state.lock().exit
+    }
+
     pub(super) fn halt(&self) {
         self.state.lock().halted = true;
     }
@@ -318,7 +343,8 @@ impl Drive {
         while self.take_job(Millis::MAX).is_some() {}
         let mut state = self.state.lock();
         (state.fuse, state.halted, state.dies_at) = (None, false, None);
-        state.lives = Lives::default();
+        (state.lives, state.exit) = (Lives::default(), None);
+        state.io_errors.process_ended();
     }
 
     pub(super) fn next_due(&self) -> Option<Millis> {

@@ -1,5 +1,6 @@
 //! One machine: a disk and a clock that last, and the node process that comes and goes.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,8 +11,8 @@ use imprint_node::node::{Node, NodeError, Seams};
 use imprint_proto::ids::NodeId;
 use imprint_raft::causes::with_causes;
 use imprint_raft::consensus::Groups;
-use imprint_raft::disk::Io;
 use imprint_raft::disk::sim::Loss;
+use imprint_raft::disk::{FatalHook, Io};
 use imprint_raft::meta::MemMeta;
 use imprint_raft::seams::Entropy;
 use tokio::sync::{Notify, oneshot};
@@ -23,7 +24,7 @@ use super::process::{Process, running_host, set_running_host};
 use super::seams::SimClock;
 use super::{CLIENT_PORT, Host, Interface, KAFKA_PORT, Millis, Rng, now};
 use crate::check::Invariant;
-use crate::history::{note, violated};
+use crate::history::{note, require};
 
 pub const PEER_PORT: u16 = 7461;
 const HTTP_PORT: u16 = 7462;
@@ -109,6 +110,9 @@ pub struct Machine {
     frozen: bool,
     /// The process runs only for [`STARVED_RUN`] of each [`STARVED_PERIOD`].
     pub is_starved: bool,
+    /// How often its node has exited after a failed write or sync, and how often it had marked replicas as suspect by then.
+    pub(crate) exits: usize,
+    pub(crate) suspect_exits: usize,
 }
 
 /// Default timing. Sizes are the smallest allowed, so that a short run reads from disk and meets the limits.
@@ -143,11 +147,18 @@ fn settings(host: Host, planned: &[(&str, String)]) -> Settings {
     Settings::from_pairs(&pairs).expect("valid settings")
 }
 
-/// No simulated fault entitles a node to exit.
-fn exited(reason: &str) {
-    if let Some(host) = running_host() {
-        violated!(Invariant::Liveness, "{host} exits: {reason}");
-    }
+/// Only a failed write or sync entitles a node to exit. Nothing that it does afterwards reaches its disk or the network.
+fn exit_hook(drive: Arc<Drive>, interface: Interface) -> FatalHook {
+    Arc::new(move |reason: &str| {
+        let Some(host) = running_host() else {
+            return;
+        };
+        let may_exit = drive.halt_for_exit();
+        require!(Invariant::Liveness, may_exit, "{host} exits: {reason}");
+        note!("{host} exits: {reason}");
+        set_running_host(None);
+        interface.network.lock().power_off(host);
+    })
 }
 
 async fn serve(
@@ -159,7 +170,8 @@ async fn serve(
     started: oneshot::Sender<Internals>,
     sigterm: Arc<Notify>,
 ) {
-    let failed = |error: &NodeError| exited(&with_causes(error));
+    let exit = Arc::clone(&seams.io.on_fatal);
+    let failed = |error: &NodeError| exit(&with_causes(error));
     let node = match Node::start_with_bucket(config, settings, seams, bucket).await {
         Ok(node) => node,
         Err(error) => return failed(&error),
@@ -209,11 +221,18 @@ impl Machine {
             pauses: 0,
             frozen: false,
             is_starved: false,
+            exits: 0,
+            suspect_exits: 0,
         }
     }
 
     pub fn internals(&self) -> Option<&Internals> {
         self.running.as_ref()?.internals.as_ref()
+    }
+
+    /// Whether it has a process, even one that is starting or about to stop.
+    pub(crate) fn is_running(&self) -> bool {
+        self.running.is_some()
     }
 
     /// Whether the node has started and is not about to stop.
@@ -310,6 +329,15 @@ impl Machine {
         if running.internals.is_none() {
             running.internals = running.started.try_recv().ok();
         }
+        if let Some(how) = self.drive.exit() {
+            running.stopping = Some((how, time));
+            let marker = self
+                .drive
+                .disk
+                .contents(&Path::new(DATA_DIR).join("suspect"));
+            self.exits += 1;
+            self.suspect_exits += usize::from(marker.is_ok());
+        }
         if running.stopping.is_none() && running.main.is_finished() {
             let had_joined = running
                 .internals
@@ -343,7 +371,7 @@ impl Machine {
         );
         self.drive.report_to(&io.watch);
         let seams = Seams {
-            io: io.with_fatal_hook(Arc::new(exited)),
+            io: io.with_fatal_hook(exit_hook(Arc::clone(&self.drive), self.interface.clone())),
             net: Arc::new(self.interface.clone()),
             entropy: Arc::new(self.rng.fork()),
             open_meta: |_| Ok(Arc::new(MemMeta::default())),

@@ -5,6 +5,7 @@
 
 pub mod bucket;
 pub mod drive;
+pub(crate) mod io_errors;
 mod job_thread;
 mod machine;
 mod net;
@@ -186,6 +187,11 @@ impl World {
 
     pub fn spawn_client(&self, task: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
         self.clients.tasks.spawn_local(task)
+    }
+
+    /// Ends every client, with the tasks that its library runs in the background.
+    pub(crate) fn end_clients(&mut self) {
+        self.clients = Process::new(0);
     }
 
     pub fn step(&mut self) {

@@ -1,0 +1,69 @@
+//! A node loses its volume while other faults go on, and an operator replaces it.
+
+use crate::check::Invariant::Liveness;
+use crate::history::{note, require};
+use crate::plan::power_loss;
+use crate::scenario::{PATIENCE, Scenario, Task};
+use crate::workload::past;
+use crate::world::{Host, Millis, Stop, now};
+
+pub(super) struct VolumeLoss {
+    host: Host,
+    stage: Stage,
+}
+
+enum Stage {
+    Planned { at: Millis },
+    Retiring(Task),
+    Replaced,
+}
+
+impl VolumeLoss {
+    /// Picks a node that has no partition's only replica.
+    pub(super) fn new(scenario: &Scenario, at: Millis) -> Self {
+        let (mut model, mut hosts) = (scenario.shared.model.borrow_mut(), scenario.world.nodes());
+        for log in model.logs.values().filter(|log| log.voters.len() == 1) {
+            hosts.retain(|host| !log.voters.contains_key(host));
+        }
+        let host = scenario.rng.pick(&hosts);
+        model.hits.doomed = Some(host);
+        Self {
+            host,
+            stage: Stage::Planned { at },
+        }
+    }
+
+    /// `time` counts from the start of the workload.
+    pub(super) fn proceed(&mut self, scenario: &mut Scenario, time: Millis) {
+        let (host, rng) = (self.host, &scenario.rng);
+        match &self.stage {
+            Stage::Planned { at } if *at <= time => {
+                note!("{host} loses its volume");
+                let how = rng.pick(&[Stop::Kill, power_loss(rng)]);
+                scenario.world.machine(host).stop(how);
+                let retire = past::retire_volume(scenario.actor(), host);
+                self.stage = Stage::Retiring(scenario.world.spawn_client(retire));
+            }
+            Stage::Retiring(task)
+                if task.is_finished() && !scenario.world.machine_of(host).is_running() =>
+            {
+                scenario.world.machine(host).drive.erase();
+                scenario.observer.forget(host);
+                scenario.world.machine(host).allow_start();
+                scenario.shared.model.borrow_mut().hits.doomed = None;
+                self.stage = Stage::Replaced;
+            }
+            _ => {}
+        }
+    }
+
+    /// The other faults have ended.
+    pub(super) fn finish(mut self, scenario: &mut Scenario) {
+        let deadline = now() + PATIENCE;
+        while !matches!(self.stage, Stage::Replaced) {
+            require!(Liveness, now() < deadline, "a volume is not retired");
+            scenario.advance();
+            self.proceed(scenario, Millis::MAX);
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! The clients that follow damage: a reader of everything (I51), and the operator of a cluster that has lost its majority.
+
+use imprint_client::{PollOptions, Position};
+
+use super::past::{repeat, wait_for_moves};
+use super::readers::check_refusal;
+use super::{Actor, sleep};
+use crate::check::Partition;
+use crate::history::note;
+use crate::world::{Host, PEER_PORT};
+
+/// Returns once it has read every batch that is committed now and not trimmed.
+pub(crate) async fn read_everything(actor: Actor, partition: Partition) {
+    let (mut next, end) = (0, actor.log(&partition).end());
+    loop {
+        next = next.max(actor.log(&partition).trim_requested);
+        if next >= end {
+            return;
+        }
+        let (from, options) = (Position::Offset(next), PollOptions::default());
+        let poll = actor
+            .client
+            .poll(&partition.topic, partition.index, from, options);
+        match actor.call(poll).await {
+            Ok(reply) => {
+                actor.log(&partition).read_reply(next, &reply);
+                if std::mem::replace(&mut next, reply.next_offset) < next {
+                    continue;
+                }
+            }
+            Err(error) => {
+                note!("{actor} {partition} can't read offset {next}: {error}");
+                check_refusal(&actor, &partition, next, &error);
+            }
+        }
+        sleep(100).await;
+    }
+}
+
+/// Adds these nodes to a cluster of one, and gives every topic its former replication factor.
+pub(crate) async fn regrow(actor: Actor, hosts: Vec<Host>) {
+    let admin = actor.client.admin();
+    for &host in &hosts {
+        let address = format!("{host}:{PEER_PORT}");
+        repeat(&actor, async || {
+            admin.add_member(host.0, &address, false).await
+        })
+        .await;
+        actor.model().admitted.insert(host);
+    }
+    loop {
+        let members = repeat(&actor, async || admin.list_members().await).await;
+        if members.iter().filter(|it| it.state == "active").count() > hosts.len() {
+            break;
+        }
+        sleep(100).await;
+    }
+    repeat(&actor, async || admin.restore_replication(false).await).await;
+    wait_for_moves(&actor).await;
+}

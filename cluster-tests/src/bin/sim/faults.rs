@@ -47,6 +47,7 @@ pub enum Fault {
     /// In a partition with several replicas that is not compacted.
     DamageHeader(HeaderHarm),
     DamageStateMachines,
+    DamageInternalTopic(&'static str),
     /// A quarter of the reads of replicas' files fail.
     FailingReads,
     FailingChange(FailingChange),
@@ -245,7 +246,11 @@ impl Fault {
                 later(|_| {})
             }
             Self::DamageStateMachines => {
-                state_machines::damage(world, host, rng);
+                state_machines::damage(world, host, None, rng);
+                later(|_| {})
+            }
+            Self::DamageInternalTopic(topic) => {
+                state_machines::damage(world, host, Some(topic), rng);
                 later(|_| {})
             }
             Self::FailingReads => {

@@ -13,7 +13,7 @@ use crate::{clones, mirror};
 type Scenario = (&'static str, fn(u64));
 
 #[rustfmt::skip]
-pub(crate) const SCENARIOS: [Scenario; 38] = [
+pub(crate) const SCENARIOS: [Scenario; 41] = [
     ("slow-election", |seed| run_plan(seed, plans::slow_election())),
     ("flipped-bits", |seed| run_plan(seed, plans::flipped_bits())),
     ("trimmed-while-down", |seed| run_plan(seed, plans::trimmed_while_down())),
@@ -38,6 +38,9 @@ pub(crate) const SCENARIOS: [Scenario; 38] = [
     ("leader-without-followers", cuts::leader_without_followers),
     ("lost-candidate", cuts::lost_candidate),
     ("repaired-controller", |seed| scenario::expiry::run(seed, expiry::repaired_controller)),
+    ("repaired-groups", |seed| scenario::expiry::run(seed, expiry::repaired_groups)),
+    ("repaired-queues", |seed| scenario::expiry::run(seed, expiry::repaired_queues)),
+    ("repaired-schemas", |seed| scenario::expiry::run(seed, expiry::repaired_schemas)),
     ("cut-off-retention", |seed| scenario::expiry::run(seed, expiry::cut_off_retention)),
     ("cut-off-compaction", |seed| scenario::expiry::run(seed, expiry::cut_off_compaction)),
     ("aged-headers", |seed| scenario::expiry::run(seed, expiry::aged_headers)),

@@ -179,13 +179,7 @@ pub(crate) fn run_plan(plan: &Plan, rng: Rng, tier_rng: &Rng, past: Option<Rng>,
         scenario.audit_transactions();
     }
     if plan.queue.is_some() {
-        let audit = scenario.world.spawn_client(queue::audit(scenario.actor()));
-        scenario.join(
-            QueueProgress,
-            now() + PATIENCE,
-            &[audit],
-            "the queue keeps a backlog",
-        );
+        scenario.audit_queue();
     }
     endless.iter().for_each(Task::abort);
     if compacts || !is_lean {
@@ -457,6 +451,16 @@ impl Scenario {
         }
         let searches = tiering::search_everywhere(self.actor_for(false));
         self.read_to_the_end(searches, PATIENCE);
+    }
+
+    fn audit_queue(&mut self) {
+        let audit = self.world.spawn_client(queue::audit(self.actor()));
+        self.join(
+            QueueProgress,
+            now() + PATIENCE,
+            &[audit],
+            "the queue keeps a backlog",
+        );
     }
 
     fn audit_transactions(&mut self) {

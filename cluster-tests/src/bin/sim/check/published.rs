@@ -7,6 +7,8 @@ use imprint_node::config::units::parse_size;
 use imprint_node::consumer_groups::GroupsState;
 use imprint_node::controller::ControllerState;
 use imprint_node::core::Core;
+use imprint_node_state::queues::QueuesState;
+use imprint_node_state::schemas::SchemasState;
 use imprint_raft::consensus::Group;
 
 use super::Invariant::StateAdvances;
@@ -17,24 +19,29 @@ use crate::world::{Host, Internals, World};
 /// A change stores its number in this setting, added to [`FIRST_VERSION`]. No batch is that large.
 pub const VERSION_SETTING: &str = "max_batch_bytes";
 pub const FIRST_VERSION: usize = 200_000;
+pub(crate) const CONTROLLER: &str = "the controller";
 
 #[derive(Default)]
 pub struct Published {
     processes: BTreeMap<Host, Shown>,
-    /// How often a running node has opened its replica of the controller again.
-    pub reopened: usize,
+    /// How often a running node has opened a replica again, by internal topic or [`CONTROLLER`].
+    pub reopened: BTreeMap<String, usize>,
 }
 
 /// What one process has shown last.
 #[derive(Default)]
 struct Shown {
     process: Weak<Core>,
-    controller: Option<Weak<Group>>,
+    /// Of the state machines, by Raft group.
+    replicas: BTreeMap<u64, Weak<Group>>,
     state: Weak<ControllerState>,
     /// The number of each topic's last change. `None` until the topic exists.
     versions: BTreeMap<String, Option<usize>>,
     /// The sum of all committed offsets, which only rise (I13).
     offsets: u64,
+    /// The start offset of the queue, by partition id. Nobody resets it.
+    queue_starts: BTreeMap<u64, u64>,
+    last_schema_id: u32,
 }
 
 impl Published {
@@ -52,15 +59,22 @@ impl Published {
                     ..Shown::default()
                 };
             }
-            if let Some(replica) = node.groups.get(0)
-                && let Some(before) = shown.controller.replace(Arc::downgrade(&replica))
-                && before.as_ptr() != Arc::as_ptr(&replica)
-            {
-                note!("{host} has reopened its replica of the controller");
-                self.reopened += 1;
+            let state = node.core.controller();
+            let internal = state.partitions().filter(|(topic, _)| topic.is_internal());
+            let internal = internal.map(|(topic, one)| (topic.name.as_str(), one.partition_id));
+            for (name, id) in internal.chain([(CONTROLLER, 0)]) {
+                if let Some(replica) = node.groups.get(id)
+                    && let Some(before) = shown.replicas.insert(id, Arc::downgrade(&replica))
+                    && before.as_ptr() != Arc::as_ptr(&replica)
+                {
+                    note!("{host} has reopened a replica of {name}");
+                    *self.reopened.entry(name.into()).or_default() += 1;
+                }
             }
-            shown.check_settings(host, &node.core.controller(), model);
+            shown.check_settings(host, &state, model);
             shown.check_offsets(host, node, model);
+            shown.check_queues(host, node);
+            shown.check_schemas(host, node);
         }
     }
 }
@@ -103,6 +117,35 @@ impl Shown {
             StateAdvances,
             offsets >= before,
             "the committed offsets that {host} shows add up to {offsets}, after {before}"
+        );
+    }
+
+    fn check_queues(&mut self, host: Host, node: &Internals) {
+        let mut starts = BTreeMap::new();
+        for shard in node.core.parts.shards.hosted.all::<QueuesState>() {
+            shard.read(|state| {
+                starts.extend(state.queues().map(|(_, id, queue)| (id, queue.start)));
+            });
+        }
+        for (id, before) in &self.queue_starts {
+            let start = starts.get(id);
+            require!(
+                StateAdvances,
+                start >= Some(before),
+                "{host} shows the queue of Raft group {id} with the start offset {start:?}, after {before}"
+            );
+        }
+        self.queue_starts = starts;
+    }
+
+    fn check_schemas(&mut self, host: Host, node: &Internals) {
+        let shards = node.core.parts.shards.hosted.all::<SchemasState>();
+        let last = shards.first().map_or(0, |it| it.read(SchemasState::max_id));
+        let before = std::mem::replace(&mut self.last_schema_id, last);
+        require!(
+            StateAdvances,
+            last >= before,
+            "{host} shows {last} as the last schema id, after {before}"
         );
     }
 }

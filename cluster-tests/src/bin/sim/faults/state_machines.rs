@@ -7,14 +7,14 @@ use imprint_raft::consensus::Group;
 use crate::history::note;
 use crate::world::{Host, Machine, Rng, World};
 
-/// Flips a bit in each such log on `host`, unless another replica of it is down or damaged too.
-pub fn damage(world: &World, host: Host, rng: &Rng) {
+/// Flips a bit in each such log on `host`, or `only` in those of one topic, unless another replica of it is down or damaged too.
+pub fn damage(world: &World, host: Host, only: Option<&str>, rng: &Rng) {
     let machine = world.machine_of(host);
     let Some(node) = machine.internals().filter(|_| machine.is_up()) else {
         return;
     };
-    let ids = node.state_machines().into_iter();
-    for replica in ids.filter_map(|id| node.groups.get(id)) {
+    let ids = only.map_or_else(|| node.state_machines(), |topic| node.raft_groups_of(topic));
+    for replica in ids.into_iter().filter_map(|id| node.groups.get(id)) {
         let replicas = world
             .started()
             .filter_map(|(_, other)| other.groups.get(replica.id()));

@@ -2,16 +2,22 @@
 //!
 //! An episode lowers one topic's limits until records expire. Most then raise them again while that topic's leader is in trouble.
 
-use super::{Cut, Fault, Plan, Target, Topic, power_loss};
+use super::{Cut, Fault, Plan, QUEUE_STATE, Target, Topic, power_loss};
 use crate::check::HeaderHarm::{AnyField, OlderSegment, Timestamp};
+use crate::check::queue;
 use crate::check::settings::{Change, Limits};
-use crate::workload::Role;
-use crate::world::{Millis, Rng, Stop};
+use crate::workload::{Role, WorkerKind};
+use crate::world::{Host, Millis, Rng, Stop};
 
 /// The topics, by their replicas. The compacted one has either number.
 const THREE: &str = "three";
 const ONE: &str = "one";
 const COMPACTED: &str = "compacted";
+
+/// The internal topics whose state I50 follows.
+pub(crate) const INTERNAL: [&str; 3] = [GROUPS, QUEUE_STATE, SCHEMAS];
+const GROUPS: &str = "@groups";
+const SCHEMAS: &str = "@schemas";
 
 /// The lower of the two values of `delete_retention_ms`.
 const TOMBSTONES: Millis = 1000;
@@ -82,7 +88,50 @@ impl ExpiryPlan {
             ];
             it.plan.add(rng.pick(&faults), rng);
         }
+        if rng.one_in(6) {
+            it.add_queue();
+            it.repair_internal(QUEUE_STATE, rng);
+        }
+        if rng.one_in(4) {
+            it.plan.roles.push(Role::SchemaClient);
+            it.repair_internal(SCHEMAS, rng);
+        }
+        if it.plan.roles.contains(&Role::Committer) {
+            it.repair_internal(GROUPS, rng);
+        }
         it
+    }
+
+    /// It takes from the topics that are not compacted.
+    fn add_queue(&mut self) {
+        let settings = queue::Settings {
+            lock: 1000,
+            has_wrong_clock: false,
+            delivery_limit: 3,
+            max_in_flight: 100,
+            dead_letters_after: None,
+            backoff: &[],
+            delay: 0,
+            parks: false,
+            order: None,
+        };
+        self.plan.queue = Some(settings);
+        self.plan.roles.extend([
+            Role::Worker(WorkerKind::Manual, settings),
+            Role::QueueMonitor(settings),
+        ]);
+    }
+
+    /// Three times, a node's replicas of that topic are damaged and reopened.
+    fn repair_internal(&mut self, topic: &'static str, rng: &Rng) {
+        for _ in 0..3 {
+            let at = rng.within(2000..self.plan.duration - 300);
+            self.plan.actions.push(super::Action {
+                during: at..at,
+                fault: Fault::DamageInternalTopic(topic),
+                target: Target::Node(Host(1 + rng.within(0..self.plan.nodes))),
+            });
+        }
     }
 
     fn add_compacted(&mut self, replication: u32) {
@@ -261,6 +310,32 @@ pub(crate) fn repaired_controller(rng: &Rng) -> ExpiryPlan {
     let mut plan = ExpiryPlan::calm();
     plan.repair(THREE, rng);
     plan
+}
+
+pub(crate) fn repaired_groups(rng: &Rng) -> ExpiryPlan {
+    let mut it = with_repairs_of(GROUPS, rng);
+    it.plan.roles.extend([Role::Committer; 3]);
+    it
+}
+
+pub(crate) fn repaired_queues(rng: &Rng) -> ExpiryPlan {
+    let mut it = with_repairs_of(QUEUE_STATE, rng);
+    it.add_queue();
+    it
+}
+
+pub(crate) fn repaired_schemas(rng: &Rng) -> ExpiryPlan {
+    let mut it = with_repairs_of(SCHEMAS, rng);
+    it.plan.roles.push(Role::SchemaClient);
+    it
+}
+
+/// The controller stays intact, so that only that topic's state can go back.
+fn with_repairs_of(topic: &'static str, rng: &Rng) -> ExpiryPlan {
+    let mut it = ExpiryPlan::calm();
+    it.plan.duration = 5000;
+    it.repair_internal(topic, rng);
+    it
 }
 
 /// A leader restarts with damaged headers, and leads the first expiry. Only a limit of over a minute keeps records from before a

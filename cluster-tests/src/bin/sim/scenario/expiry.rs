@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use super::{PATIENCE, Scenario};
+use super::{PATIENCE, Scenario, Task};
 use crate::check::Invariant::{Convergence, ExpiredGo, Liveness};
 use crate::check::audit;
 use crate::check::expiry::{self, Cause};
+use crate::check::published::CONTROLLER;
 use crate::check::settings::{Limits, Settings};
 use crate::history::{self, note};
 use crate::plan::Plan;
-use crate::plan::expiry::{ExpiryPlan, by_age};
+use crate::plan::expiry::{ExpiryPlan, INTERNAL, by_age};
 use crate::workload::{Role, admin, settings};
-use crate::world::{Millis, Rng, World, now};
+use crate::world::{Internals, Millis, Rng, World, now};
 
 /// A node that has just started waits as long as a record does. The rest is for a few checks.
 const GONE_WITHIN: Millis = expiry::SHORT_LIMIT + 2000;
@@ -23,7 +24,10 @@ pub fn run(seed: u64, draw: fn(&Rng) -> ExpiryPlan) {
     let plan = &drawn.plan;
     let mut scenario = Scenario::new(new_world(&drawn, &rng), plan, rng);
     scenario.set_up(plan);
-    let mut clients = scenario.start_clients(&plan.roles, false);
+    let (workers, others): (Vec<Role>, Vec<Role>) =
+        plan.roles.iter().partition(|role| role.is_endless());
+    let workers = scenario.start_clients(&workers, false);
+    let mut clients = scenario.start_clients(&others, false);
     clients.extend(scenario.start_clients(&plan.side_roles, true));
     for topic in &plan.topics {
         let first = Limits {
@@ -44,6 +48,10 @@ pub fn run(seed: u64, draw: fn(&Rng) -> ExpiryPlan) {
     if plan.has_role(Role::is_transactor) {
         scenario.audit_transactions();
     }
+    if plan.queue.is_some() {
+        scenario.audit_queue();
+    }
+    workers.iter().for_each(Task::abort);
     scenario.audit();
     scenario.expire_everything(plan);
     scenario.shared.model.borrow().errors.audit();
@@ -76,26 +84,37 @@ fn new_world(drawn: &ExpiryPlan, rng: &Rng) -> World {
 
 impl Scenario {
     /// What has happened during the faults. The deletions that end every run would hide that there were none before.
-    fn count_coverage(&self) -> [(&'static str, usize); 7] {
+    fn count_coverage(&self) -> [(&'static str, usize); 12] {
         let model = self.shared.model.borrow();
         let by = |cause| model.expiry.counts.get(&cause).copied().unwrap_or(0);
         let flips = model.logs.values().map(|log| log.flips.len());
+        let repairs = |name: &str| self.published.reopened.get(name).copied().unwrap_or(0);
+        let [groups, queues, schemas] = INTERNAL;
+        let purged_of = |topic| self.count_purged(|node| node.raft_groups_of(topic));
         [
             ("deletions by retention", by(Cause::Age) + by(Cause::Size)),
             ("deletions by size alone", by(Cause::Size)),
             ("trims on request", by(Cause::Request)),
             ("records removed by compaction", by(Cause::Compaction)),
             ("damaged headers", flips.sum()),
-            ("repairs of the controller", self.published.reopened),
-            ("state machines past a snapshot", self.count_purged()),
+            ("repairs of the controller", repairs(CONTROLLER)),
+            ("repairs of @groups", repairs(groups)),
+            ("repairs of @queues", repairs(queues)),
+            ("repairs of @schemas", repairs(schemas)),
+            (
+                "state machines past a snapshot",
+                self.count_purged(Internals::state_machines),
+            ),
+            ("replicas of @queues past a snapshot", purged_of(queues)),
+            ("replicas of @schemas past a snapshot", purged_of(schemas)),
         ]
     }
 
-    /// The replicas of the controller and of internal topics that have purged their logs.
-    fn count_purged(&self) -> usize {
+    /// The replicas of these Raft groups that have purged their logs.
+    fn count_purged(&self, raft_groups: impl Fn(&Internals) -> Vec<u64>) -> usize {
         let per_node = self.world.started().map(|(_, node)| {
             let purged = |id| node.groups.get(id)?.journal().purged();
-            node.state_machines().into_iter().filter_map(purged).count()
+            raft_groups(node).into_iter().filter_map(purged).count()
         });
         per_node.sum()
     }

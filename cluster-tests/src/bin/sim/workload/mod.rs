@@ -103,6 +103,8 @@ pub enum Role {
     /// Takes messages from the queue.
     Worker(WorkerKind, Settings),
     QueueMonitor(Settings),
+    /// Registers, reads and deletes schemas.
+    SchemaClient,
     Probe(probes::Probe),
 }
 
@@ -161,6 +163,7 @@ impl Role {
                 WorkerKind::Kafka => Box::pin(kafka::share::consume(&actor, lock)).await,
             },
             Self::QueueMonitor(settings) => Box::pin(queue::monitor(&actor, settings)).await,
+            Self::SchemaClient => Box::pin(schemas::use_registry(&actor)).await,
             Self::Probe(probe) => Box::pin(probe.run(&actor)).await,
         }
     }

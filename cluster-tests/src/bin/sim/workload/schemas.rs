@@ -83,6 +83,16 @@ async fn play(actor: Actor, has_faults: Rc<Cell<bool>>) {
     );
 }
 
+/// One such client among those of a plan.
+pub(crate) async fn use_registry(actor: &Actor) {
+    let (client, seen) = (actor.client.schemas(), RefCell::default());
+    until_served(async || register(actor, &client, &seen, "first", "int").await).await;
+    while actor.next_turn(1..100).await {
+        step(actor, &client, &seen).await;
+    }
+    until_served(async || audit(&client, &seen).await).await;
+}
+
 async fn until_served(call: impl AsyncFn() -> Option<()>) {
     let end = now() + 30_000;
     while call().await.is_none() {

@@ -76,6 +76,12 @@ impl Internals {
         let ids = internal.map(|(_, partition)| partition.partition_id);
         ids.chain([0]).collect()
     }
+
+    pub(crate) fn raft_groups_of(&self, topic: &str) -> Vec<u64> {
+        let state = self.core.controller();
+        let own = state.partitions().filter(|(of, _)| of.name == topic);
+        own.map(|(_, partition)| partition.partition_id).collect()
+    }
 }
 
 struct Running {

@@ -6,7 +6,7 @@ use super::{Action, Cut, Fault, Plan, Target, Topic, power_loss};
 use crate::faults::batches::{Damage, Segments};
 use crate::workload::Role;
 use crate::world::io_errors::FailingChange;
-use crate::world::{Millis, Rng, Stop};
+use crate::world::{Host, Millis, Rng, Stop};
 
 /// The topics, by their replicas.
 const THREE: &str = "three";
@@ -21,6 +21,8 @@ pub(crate) struct RepairPlan {
     pub(crate) plan: Plan,
     pub(crate) damages: Vec<(Millis, Damage)>,
     pub(crate) loses_volume_at: Option<Millis>,
+    /// That does not happen to this node.
+    pub(crate) keeps_volume: Option<Host>,
     /// Once the damage is repaired, all nodes but one are lost for good.
     pub(crate) loses_majority: bool,
     pub(crate) scrubs: bool,
@@ -37,6 +39,7 @@ impl RepairPlan {
             plan,
             damages: Vec::new(),
             loses_volume_at: None,
+            keeps_volume: None,
             loses_majority: false,
             scrubs: true,
             caches_tail: true,
@@ -164,5 +167,23 @@ pub(crate) fn holes_before_zeros(_: &Rng) -> RepairPlan {
         spares_last: true,
     };
     it.damages.push((WRITTEN_BY + DOWN + DOWN / 2, damage));
+    it
+}
+
+/// The leader's sync fails as soon as another node has a new volume. Neither of the two may vote until it has caught up with a leader.
+pub(crate) fn suspect_beside_new_volume(_: &Rng) -> RepairPlan {
+    const LEADER: Host = Host(1);
+    let mut it = RepairPlan::calm(&[Role::ZeroSender; 3], 2000);
+    (it.loses_volume_at, it.keeps_volume) = (Some(400), Some(LEADER));
+    let change = FailingChange {
+        call: Call::Sync,
+        after: 0,
+        exit: Stop::Kill,
+    };
+    it.plan = it.plan.with(
+        Fault::FailingChange(change),
+        Target::Node(LEADER),
+        500..2000,
+    );
     it
 }

@@ -76,7 +76,9 @@ fn new_world(drawn: &RepairPlan, rng: &Rng) -> World {
 impl Scenario {
     fn inject_damage_and_faults(&mut self, drawn: &RepairPlan) {
         let mut damages = drawn.damages.clone();
-        let mut loss = drawn.loses_volume_at.map(|at| VolumeLoss::new(self, at));
+        let mut loss = drawn
+            .loses_volume_at
+            .map(|at| VolumeLoss::new(self, at, drawn.keeps_volume));
         self.inject_faults_and(&drawn.plan, |scenario, time| {
             for (_, damage) in damages.extract_if(.., |(at, _)| *at <= time) {
                 damage.inject(&mut scenario.shared.model.borrow_mut(), &scenario.rng);
@@ -147,7 +149,7 @@ impl Scenario {
                 "failed writes and syncs",
                 sum(|it| it.drive.io_errors().failed_changes),
             ),
-            ("exits after a disk failure", sum(|it| it.exits)),
+            ("exits after an I/O error", sum(|it| it.exits)),
             (
                 "exits that left suspect replicas",
                 sum(|it| it.suspect_exits),

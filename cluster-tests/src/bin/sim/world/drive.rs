@@ -243,6 +243,11 @@ impl Drive {
         self.state.lock().awaited_call = Some((call, path, time));
     }
 
+    /// Whether the data directory has a file of this name.
+    pub(crate) fn has_marker(&self, name: &str) -> bool {
+        self.disk.contents(&Path::new(DATA_DIR).join(name)).is_ok()
+    }
+
     pub fn has_paused_job(&self) -> bool {
         self.state.lock().paused_job().is_some()
     }
@@ -304,7 +309,7 @@ impl Drive {
         MutexGuard::map(self.state.lock(), |state| &mut state.io_errors)
     }
 
-    /// Takes no more changes from a process that exits. False if no failed change entitles it to that.
+    /// Takes no more changes from a process that exits. False if no I/O error entitles it to that.
     pub(super) fn halt_for_exit(&self) -> bool {
         let mut state = self.state.lock();
         state.exit = state.io_errors.allowed_exit();
@@ -344,7 +349,6 @@ impl Drive {
         let mut state = self.state.lock();
         (state.fuse, state.halted, state.dies_at) = (None, false, None);
         (state.lives, state.exit) = (Lives::default(), None);
-        state.io_errors.process_ended();
     }
 
     pub(super) fn next_due(&self) -> Option<Millis> {

@@ -12,6 +12,8 @@ use crate::history::note;
 const EIO: i32 = 5;
 /// A node exits this soon after a failed change, or has decided that it can do without it.
 const EXITS_WITHIN: Millis = 1000;
+/// A process has opened the controller's log by then, also on a slow disk.
+const STARTS_WITHIN: Millis = 1000;
 
 /// One write or sync fails.
 #[derive(Debug, Clone, Copy)]
@@ -28,9 +30,12 @@ pub(crate) struct IoErrors {
     /// While it is set, it picks the reads of replicas' files that fail.
     pub(crate) failing_reads: Option<Rng>,
     pub(crate) failing_change: Option<FailingChange>,
+    /// That change waits while this is set.
+    pub(crate) spares_changes: bool,
     pub(crate) failed_reads: usize,
     pub(crate) failed_changes: usize,
-    /// The last failed change of the running process.
+    started_at: Millis,
+    /// The last failure that may end the running process.
     last_failure: Option<(Millis, Stop)>,
 }
 
@@ -39,8 +44,15 @@ impl IoErrors {
         if call == Call::Read && group_of(path).is_some() {
             self.failing_reads.as_ref().filter(|rng| rng.one_in(4))?;
             self.failed_reads += 1;
+            // A node does not start without the controller's log.
+            if group_of(path) == Some(0) && now() <= self.started_at + STARTS_WITHIN {
+                self.last_failure = Some((now(), Stop::Kill));
+            }
         } else {
-            let change = self.failing_change.as_mut();
+            let change = self
+                .failing_change
+                .as_mut()
+                .filter(|_| !self.spares_changes);
             let change = change.filter(|it| it.call == call && path.starts_with(DATA_DIR))?;
             if change.after > 0 {
                 change.after -= 1;
@@ -54,13 +66,13 @@ impl IoErrors {
         Some(io::Error::from_raw_os_error(EIO))
     }
 
-    /// How the process ends, if a failed change entitles it to exit now.
-    pub(super) fn allowed_exit(&self) -> Option<Stop> {
+    /// How the process ends, if a failure entitles it to exit now.
+    pub(crate) fn allowed_exit(&self) -> Option<Stop> {
         let (at, exit) = self.last_failure?;
         (now() <= at + EXITS_WITHIN).then_some(exit)
     }
 
-    pub(super) fn process_ended(&mut self) {
-        self.last_failure = None;
+    pub(super) fn process_started(&mut self) {
+        (self.started_at, self.last_failure) = (now(), None);
     }
 }

@@ -1,6 +1,5 @@
 //! One machine: a disk and a clock that last, and the node process that comes and goes.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -116,7 +115,7 @@ pub struct Machine {
     frozen: bool,
     /// The process runs only for [`STARVED_RUN`] of each [`STARVED_PERIOD`].
     pub is_starved: bool,
-    /// How often its node has exited after a failed write or sync, and how often it had marked replicas as suspect by then.
+    /// How often its node has exited after an I/O error, and how often it had marked replicas as suspect by then.
     pub(crate) exits: usize,
     pub(crate) suspect_exits: usize,
 }
@@ -153,7 +152,7 @@ fn settings(host: Host, planned: &[(&str, String)]) -> Settings {
     Settings::from_pairs(&pairs).expect("valid settings")
 }
 
-/// Only a failed write or sync entitles a node to exit. Nothing that it does afterwards reaches its disk or the network.
+/// Only an I/O error entitles a node to exit. Nothing that it does afterwards reaches its disk or the network.
 fn exit_hook(drive: Arc<Drive>, interface: Interface) -> FatalHook {
     Arc::new(move |reason: &str| {
         let Some(host) = running_host() else {
@@ -337,12 +336,8 @@ impl Machine {
         }
         if let Some(how) = self.drive.exit() {
             running.stopping = Some((how, time));
-            let marker = self
-                .drive
-                .disk
-                .contents(&Path::new(DATA_DIR).join("suspect"));
             self.exits += 1;
-            self.suspect_exits += usize::from(marker.is_ok());
+            self.suspect_exits += usize::from(self.drive.has_marker("suspect"));
         }
         if running.stopping.is_none() && running.main.is_finished() {
             let had_joined = running
@@ -376,6 +371,7 @@ impl Machine {
             self.clock.clone(),
         );
         self.drive.report_to(&io.watch);
+        self.drive.io_errors().process_started();
         let seams = Seams {
             io: io.with_fatal_hook(exit_hook(Arc::clone(&self.drive), self.interface.clone())),
             net: Arc::new(self.interface.clone()),

@@ -1,11 +1,13 @@
 //! A node loses its volume while other faults go on, and an operator replaces it.
+//!
+//! The controller needs both other voters to accept the new volume, and a suspect one does not vote. So no node is suspect until then.
 
 use crate::check::Invariant::Liveness;
 use crate::history::{note, require};
 use crate::plan::power_loss;
 use crate::scenario::{PATIENCE, Scenario, Task};
 use crate::workload::past;
-use crate::world::{Host, Millis, Stop, now};
+use crate::world::{Host, Machine, Millis, Stop, World, now};
 
 pub(super) struct VolumeLoss {
     host: Host,
@@ -15,16 +17,28 @@ pub(super) struct VolumeLoss {
 enum Stage {
     Planned { at: Millis },
     Retiring(Task),
+    Joining,
     Replaced,
 }
 
+fn may_be_suspect(machine: &Machine) -> bool {
+    machine.drive.has_marker("suspect") || machine.drive.io_errors().allowed_exit().is_some()
+}
+
+fn spare_changes(world: &World, spares: bool) {
+    for machine in &world.machines {
+        machine.drive.io_errors().spares_changes = spares;
+    }
+}
+
 impl VolumeLoss {
-    /// Picks a node that has no partition's only replica.
-    pub(super) fn new(scenario: &Scenario, at: Millis) -> Self {
+    /// Picks a node that has no partition's only replica, and is not `spared`.
+    pub(super) fn new(scenario: &Scenario, at: Millis, spared: Option<Host>) -> Self {
         let (mut model, mut hosts) = (scenario.shared.model.borrow_mut(), scenario.world.nodes());
         for log in model.logs.values().filter(|log| log.voters.len() == 1) {
             hosts.retain(|host| !log.voters.contains_key(host));
         }
+        hosts.retain(|host| Some(*host) != spared);
         let host = scenario.rng.pick(&hosts);
         model.hits.doomed = Some(host);
         Self {
@@ -37,7 +51,10 @@ impl VolumeLoss {
     pub(super) fn proceed(&mut self, scenario: &mut Scenario, time: Millis) {
         let (host, rng) = (self.host, &scenario.rng);
         match &self.stage {
-            Stage::Planned { at } if *at <= time => {
+            Stage::Planned { at }
+                if *at <= time && !scenario.world.machines.iter().any(may_be_suspect) =>
+            {
+                spare_changes(&scenario.world, true);
                 note!("{host} loses its volume");
                 let how = rng.pick(&[Stop::Kill, power_loss(rng)]);
                 scenario.world.machine(host).stop(how);
@@ -51,6 +68,10 @@ impl VolumeLoss {
                 scenario.observer.forget(host);
                 scenario.world.machine(host).allow_start();
                 scenario.shared.model.borrow_mut().hits.doomed = None;
+                self.stage = Stage::Joining;
+            }
+            Stage::Joining if scenario.world.machine_of(host).drive.has_marker("renewed") => {
+                spare_changes(&scenario.world, false);
                 self.stage = Stage::Replaced;
             }
             _ => {}
@@ -61,7 +82,7 @@ impl VolumeLoss {
     pub(super) fn finish(mut self, scenario: &mut Scenario) {
         let deadline = now() + PATIENCE;
         while !matches!(self.stage, Stage::Replaced) {
-            require!(Liveness, now() < deadline, "a volume is not retired");
+            require!(Liveness, now() < deadline, "a volume is not replaced");
             scenario.advance();
             self.proceed(scenario, Millis::MAX);
         }

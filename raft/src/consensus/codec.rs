@@ -166,8 +166,8 @@ imprint_proto::envelope! {
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct GroupStateReply: version 3, compat 0 {
         open: Vec<bool>,
-        /// Whether the replica may have lost acknowledged entries. Older nodes omit this, and their replicas count as not
-        /// suspect.
+        /// Whether the replica may have lost acknowledged entries, as on a replaced volume. Older nodes omit this, and their
+        /// replicas count as not suspect.
         #[since(1)]
         suspect: Vec<bool> = Vec::new(),
         /// The term of the replica's last vote, or 0 if it never voted. `None` if the node cannot know, as after a volume

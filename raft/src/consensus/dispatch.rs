@@ -269,7 +269,10 @@ impl RaftDispatcher {
                 open: ids.clone().map(|id| groups.get(*id).is_some()).collect(),
                 suspect: ids
                     .clone()
-                    .map(|id| groups.suspect_replicas.is_suspect(*id))
+                    .map(|id| {
+                        groups.suspect_replicas.is_suspect(*id)
+                            || groups.volume_replacement.is_pending_for(*id)
+                    })
                     .collect(),
                 voted_terms: ids.clone().map(|id| groups.voted_term(*id)).collect(),
                 unfit: ids

@@ -9,7 +9,7 @@
 //!   entry. A replica that lost nothing and knows its whole log to be committed needs no leader for this; or
 //! * a majority of voters is suspect. No leader could be elected then, so they vote again and the most up-to-date log
 //!   wins. They keep reporting themselves as suspect until they have caught up, so that each of them reaches the same
-//!   conclusion.
+//!   conclusion. A replica on a replaced volume counts towards that majority, but still does not vote.
 //!
 //! A replica whose log was reset to the leader's start offset is suspect too, until it reaches the leader's log end at
 //! that time.

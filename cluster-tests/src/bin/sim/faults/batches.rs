@@ -1,5 +1,6 @@
 //! Damage to the batches of all replicas of a partition at once. Every batch keeps an intact copy, so nothing may be lost (I51).
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use imprint_proto::batch::StampedBatch;
@@ -103,6 +104,29 @@ impl Harm {
             stored.file.display()
         );
     }
+}
+
+/// Damages up to three batches of a partition's only replica, often its last. Returns their offsets.
+pub(crate) fn destroy_some(log: &Log, host: Host, rng: &Rng) -> BTreeSet<u64> {
+    let kept = log
+        .batches
+        .iter()
+        .filter(|it| log.must_keep(it.base_offset()));
+    let (kept, mut lost) = (Vec::from_iter(kept), BTreeSet::new());
+    for _ in 0..kept.len().min(1 + rng.index(3)) {
+        let among_last = rng.pick(&[1, 8, kept.len(), kept.len()]).min(kept.len());
+        let batch = kept[kept.len() - 1 - rng.index(among_last)];
+        // A start would take a batch from the write-ahead log.
+        let Some(stored) = log.intact_copy(host, batch).filter(|it| !it.in_wal) else {
+            continue;
+        };
+        let harm = Harm::draw(stored.bytes.len(), stored.bytes.len(), rng);
+        if harm.changes(&stored.bytes, 0) {
+            harm.apply(log, host, &stored);
+            lost.extend(batch.base_offset()..batch.next_offset());
+        }
+    }
+    lost
 }
 
 /// The base offsets of the segments that any replica has.

@@ -173,7 +173,7 @@ pub(crate) fn holes_before_zeros(_: &Rng) -> RepairPlan {
 /// The leader's sync fails as soon as another node has a new volume. Neither of the two may vote until it has caught up with a leader.
 pub(crate) fn suspect_beside_new_volume(_: &Rng) -> RepairPlan {
     const LEADER: Host = Host(1);
-    let mut it = RepairPlan::calm(&[Role::ZeroSender; 3], 2000);
+    let mut it = RepairPlan::calm(&[Role::ZeroSender; 3], 3500);
     (it.loses_volume_at, it.keeps_volume) = (Some(400), Some(LEADER));
     let change = FailingChange {
         call: Call::Sync,
@@ -183,7 +183,7 @@ pub(crate) fn suspect_beside_new_volume(_: &Rng) -> RepairPlan {
     it.plan = it.plan.with(
         Fault::FailingChange(change),
         Target::Node(LEADER),
-        500..2000,
+        500..3500,
     );
     it
 }

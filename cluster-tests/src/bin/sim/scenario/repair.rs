@@ -1,5 +1,6 @@
 //! A run in which replicas are damaged, disks fail, and volumes or a majority are lost (I51, I52).
 
+mod give_up;
 mod majority;
 mod volume;
 
@@ -10,7 +11,7 @@ use crate::check::Invariant::{
 use crate::check::audit;
 use crate::faults::batches::{Hit, Hits};
 use crate::history::{self, note};
-use crate::plan::repair::RepairPlan;
+use crate::plan::repair::{ONE, RepairPlan};
 use crate::workload::{Activity, Role, admin, repair};
 use crate::world::{Machine, Rng, World, now};
 use volume::VolumeLoss;
@@ -46,6 +47,9 @@ pub(crate) fn run(seed: u64, draw: fn(&Rng) -> RepairPlan) {
     endless.iter().for_each(Task::abort);
     scenario.read_everything();
     scenario.audit();
+    let has_single = plan.topics.iter().any(|topic| topic.name == ONE);
+    let gaps = has_single.then(|| scenario.damage_only_replica(ONE));
+    counts.push(("gaps that an operator left", gaps.unwrap_or(0)));
     scenario.shared.model.borrow().errors.audit();
     history::report_counts(&counts);
     // The process is about to exit, and nodes are not to be dropped outside of a crash.

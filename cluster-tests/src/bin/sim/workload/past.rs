@@ -1,5 +1,7 @@
 //! What an operator does to give a cluster a past. No fault is active, so each step must succeed.
 
+use std::fmt::Display;
+
 use imprint_client::{ClientError, NewTopic, v1};
 
 use super::{Actor, admin, sleep};
@@ -15,7 +17,10 @@ fn succeeds<T>(what: &str, result: Result<T, ClientError>) -> T {
 }
 
 /// Repeats a call while it fails. The scenario's deadline ends that.
-pub(super) async fn repeat<T>(actor: &Actor, call: impl AsyncFn() -> Result<T, ClientError>) -> T {
+pub(super) async fn repeat<T, E: Display>(
+    actor: &Actor,
+    call: impl AsyncFn() -> Result<T, E>,
+) -> T {
     loop {
         match call().await {
             Ok(reply) => return reply,

@@ -143,6 +143,7 @@ forced_bugs! {
     an_unverified_read_is_caught: "skip-checksum" by "I14" in "flipped-bits",
     a_compaction_by_an_old_setting_is_caught: "unconfirmed-retention" by "I48" in "cut-off-compaction",
     a_deletion_by_a_damaged_header_is_caught: "unchecked-header" by "I48" in "aged-headers",
+    a_repair_that_drops_trailing_zeros_is_caught: "repair-drops-trailing-zeros" by "I51" in "holes-before-zeros",
     a_replayed_state_that_is_published_is_caught: "state-goes-back" by "I50" in "repaired-controller",
     a_replayed_committed_offset_that_is_published_is_caught: "state-goes-back" by "I50" in "repaired-groups",
     a_replayed_queue_that_is_published_is_caught: "state-goes-back" by "I50" in "repaired-queues",

@@ -55,7 +55,7 @@ struct Cli {
     variant: Variant,
 }
 
-const BUGS: [(&str, Bug); 74] = [
+const BUGS: [(&str, Bug); 75] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("vote-not-synced", Bug::VoteNotSynced),
     ("serve-above-commit", Bug::ServeAboveCommit),
@@ -154,6 +154,7 @@ const BUGS: [(&str, Bug); 74] = [
     ("state-goes-back", Bug::StateGoesBack),
     ("unconfirmed-retention", Bug::UnconfirmedRetention),
     ("unchecked-header", Bug::UncheckedHeader),
+    ("repair-drops-trailing-zeros", Bug::RepairDropsTrailingZeros),
 ];
 
 /// What a history depends on besides the seed.

@@ -222,6 +222,7 @@ impl Scenario {
             let model = &mut self.shared.model.borrow_mut();
             model.queue.follow_coordinator(&self.world);
             model.follow_deletions(&self.world);
+            model.hits.check_spared(&self.world);
             self.published.observe(&self.world, model);
         }
         self.shared

@@ -5,9 +5,10 @@ use std::ops::Range;
 
 use imprint_proto::batch::StampedBatch;
 
+use crate::check::Invariant::IntactIsReadable;
 use crate::check::{Log, Model, StoredBatch};
-use crate::history::note;
-use crate::world::{Host, Rng};
+use crate::history::{note, require};
+use crate::world::{Host, Rng, World};
 
 const HEADER_BYTES: usize = 256;
 /// The part of a header that is not zero.
@@ -29,7 +30,7 @@ pub(crate) struct Damage {
     pub(crate) per_replica: u64,
     /// Whether a batch may be damaged on several replicas.
     pub(crate) overlaps: bool,
-    /// Whether the partition's last batch stays intact everywhere.
+    /// Whether the partition's last batch is spared, and watched: no repair may change it. That needs a plan without trims or more damage.
     pub(crate) spares_last: bool,
 }
 
@@ -50,6 +51,8 @@ pub(crate) struct Hits {
     pub(crate) on_every_replica: usize,
     /// Its volume is going to be lost, so no batch may depend on it.
     pub(crate) doomed: Option<Host>,
+    /// The copies of a last batch that was spared.
+    spared: Vec<(Host, StoredBatch)>,
 }
 
 /// Bytes to change, counted from the start of a batch. A run of zeros may reach into the next batch.
@@ -172,6 +175,9 @@ impl Damage {
         let index_of = |offset| log.batches.partition_point(|it| it.next_offset() <= offset);
         let before = hits.all.len();
         for &host in log.voters.keys() {
+            let spared = log.batches.last().filter(|_| self.spares_last);
+            let spared = spared.and_then(|batch| log.intact_copy(host, batch));
+            hits.spared.extend(spared.map(|stored| (host, stored)));
             let end = offsets.end.min(last).min(log.recorded_offset(host));
             let batches = log.batches.get(index_of(offsets.start)..index_of(end));
             let Some(batches) = batches.filter(|batches| !batches.is_empty()) else {
@@ -247,6 +253,22 @@ impl Damage {
 }
 
 impl Hits {
+    /// Call it after every step: the next open restores the zeros at the end of a batch, and would hide their loss.
+    pub(crate) fn check_spared(&self, world: &World) {
+        for (host, stored) in &self.spared {
+            let file = world.machine_of(*host).drive.disk.contents(&stored.file);
+            let file = file.unwrap_or_default();
+            let rest = file.get(stored.position..).unwrap_or_default();
+            require!(
+                IntactIsReadable,
+                rest.starts_with(&stored.bytes),
+                "{host} has destroyed the intact batch at byte {} of {}",
+                stored.position,
+                stored.file.display()
+            );
+        }
+    }
+
     /// Every damaged copy that is not trimmed is intact again.
     pub(crate) fn unmet_repairs(model: &Model) -> Option<String> {
         model.hits.all.iter().find_map(|hit| {

@@ -65,6 +65,22 @@ fn damaged_indexes_change_no_answer() {
 }
 
 #[test]
+fn damage_on_every_replica_is_repaired_and_an_only_replica_keeps_its_other_batches() {
+    let history = repeatable_history(&["--seed", "2", "--repair"]);
+    assert_counted(
+        &history,
+        &[" hits on every replica", " gaps that an operator left"],
+    );
+}
+
+#[test]
+fn a_suspect_replica_and_a_new_volume_leave_no_raft_group_without_a_leader() {
+    let run = sim(&["--seed", "0", "--scenario", "suspect-beside-new-volume"]);
+    assert!(run.status.success(), "{}", text(&run.stderr));
+    assert_counted(&text(&run.stdout), &[" exits that left suspect replicas"]);
+}
+
+#[test]
 fn records_expire_while_settings_change_and_the_controller_is_repaired() {
     let history = repeatable_history(&["--seed", "8", "--expiry"]);
     assert_counted(

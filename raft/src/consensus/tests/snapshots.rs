@@ -97,12 +97,16 @@ fn with_state() -> Box<dyn Machine> {
     Box::new(Digest::default())
 }
 
-fn open(disk: &SimDisk, make: MakeMachine) -> Result<Replica, ResumeError> {
-    let io = Io::new(
+fn io_of(disk: &SimDisk) -> Io {
+    Io::new(
         Arc::new(disk.clone()),
         Arc::new(InlineOffload),
         Arc::new(SystemClock),
-    );
+    )
+}
+
+fn open(disk: &SimDisk, make: MakeMachine) -> Result<Replica, ResumeError> {
+    let io = io_of(disk);
     let failed = |e: &dyn std::fmt::Display| std::io::Error::other(e.to_string());
     let state = StateLog::open(io.clone(), "/data/state".as_ref()).map_err(|e| failed(&e))?;
     let dir = format!("/data/groups/{GROUP:020}").into();
@@ -504,7 +508,7 @@ fn an_only_replica_gives_up_a_batch_only_if_a_readable_snapshot_has_its_effect()
     ] {
         let disk = SimDisk::new();
         let (replica, state) = two_generations(&disk);
-        let (io, case) = (replica.journal.io().clone(), (offset, has_newest));
+        let case = (offset, has_newest);
         now(replica.journal.close()).unwrap();
         drop(replica);
         let names = SegmentName::list(&disk, &snapshot_path("")).unwrap();
@@ -528,7 +532,7 @@ fn an_only_replica_gives_up_a_batch_only_if_a_readable_snapshot_has_its_effect()
         let gaps = Gaps::plan(&disk, &place, &report, (GROUP, true)).unwrap();
         assert_eq!(gaps.is_ok(), is_covered, "{case:?}: {gaps:?}");
         let Ok(gaps) = gaps else { continue };
-        gaps.leave(&io, &place).unwrap();
+        gaps.leave(&io_of(&disk), &place).unwrap();
         let mut replica = open(&disk, with_state).unwrap_or_else(|e| panic!("{case:?}: {e}"));
         assert!(replica.apply_all());
         assert_eq!(replica_state(&replica), state, "{case:?}");

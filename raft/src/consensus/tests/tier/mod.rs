@@ -199,7 +199,6 @@ async fn an_object_that_changed_after_its_upload_keeps_a_copy_and_is_replaced() 
         tiered.first_object() != name
     })
     .await;
-    until_equal(&tiered.replicas).await;
     for group in tiered.replicas.values() {
         evict_all(group).await;
     }

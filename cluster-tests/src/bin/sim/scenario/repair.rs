@@ -92,7 +92,7 @@ impl Scenario {
             }
         });
         if let Some(loss) = loss {
-            loss.finish(self);
+            loss.finish(self, drawn.plan.duration);
         }
     }
 

@@ -9,6 +9,9 @@ use crate::scenario::{PATIENCE, Scenario, Task};
 use crate::workload::past;
 use crate::world::{Host, Machine, Millis, Stop, World, now};
 
+/// Longer than any plan. A marker that is still there names no replica: the node failed before it had opened one.
+const CAUGHT_UP_WITHIN: Millis = 15_000;
+
 pub(super) struct VolumeLoss {
     host: Host,
     stage: Stage,
@@ -50,10 +53,10 @@ impl VolumeLoss {
     /// `time` counts from the start of the workload.
     pub(super) fn proceed(&mut self, scenario: &mut Scenario, time: Millis) {
         let (host, rng) = (self.host, &scenario.rng);
+        let is_overdue = |at| time >= at + CAUGHT_UP_WITHIN;
+        let is_any_suspect = || scenario.world.machines.iter().any(may_be_suspect);
         match &self.stage {
-            Stage::Planned { at }
-                if *at <= time && !scenario.world.machines.iter().any(may_be_suspect) =>
-            {
+            Stage::Planned { at } if *at <= time && (is_overdue(*at) || !is_any_suspect()) => {
                 spare_changes(&scenario.world, true);
                 note!("{host} loses its volume");
                 let how = rng.pick(&[Stop::Kill, power_loss(rng)]);
@@ -78,13 +81,13 @@ impl VolumeLoss {
         }
     }
 
-    /// The other faults have ended.
-    pub(super) fn finish(mut self, scenario: &mut Scenario) {
-        let deadline = now() + PATIENCE;
+    /// The other faults have ended, at this `time` of the workload.
+    pub(super) fn finish(mut self, scenario: &mut Scenario, time: Millis) {
+        let (began, deadline) = (now() - time, now() + PATIENCE);
         while !matches!(self.stage, Stage::Replaced) {
             require!(Liveness, now() < deadline, "a volume is not replaced");
             scenario.advance();
-            self.proceed(scenario, Millis::MAX);
+            self.proceed(scenario, now() - began);
         }
     }
 }

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use crate::journal_support::*;
-use imprint_raft::disk::sim::{Loss, SimDisk};
+use imprint_raft::disk::sim::{Call, Loss, SimDisk};
 use imprint_raft::disk::{Disk, OpenMode};
-use imprint_raft::journal::{NewEntry, OpenError, Rescue, StateLog, StoredEntry};
+use imprint_raft::journal::{NewEntry, OpenError, RepairBatch, Rescue, StateLog, StoredEntry};
 
 /// Each batch of [`filled`] has one message.
 const BATCHES: u64 = 8;
@@ -98,6 +98,46 @@ fn the_quarantine_has_the_whole_batch_after_a_torn_one() {
     let mut files = disk.files();
     files.retain(|file| file.starts_with(data().join("quarantine")));
     assert!(disk.contents(&files[0]).unwrap() == tail);
+}
+
+#[test]
+fn read_errors_that_pass_turn_no_intact_batch_into_zeros() {
+    for first in 0..12 {
+        let disk = SimDisk::new();
+        let (path, entries) = filled(&disk);
+        let bytes = disk.contents(&path).unwrap();
+        let starts = positions(bytes.clone());
+        for hole in [0, 3] {
+            disk.rot(&path, starts[hole] + 310).unwrap();
+        }
+        let own = rescue(&disk);
+        let mut mend = own.mends().unwrap().remove(0);
+        let StoredEntry::Data { pos, batch, .. } = entries[1].clone() else {
+            panic!("a batch")
+        };
+        mend.offer(RepairBatch {
+            pos,
+            segment_base: 0,
+            batch,
+        })
+        .unwrap();
+        let (failing, mut reads) = (path.clone(), 0..);
+        disk.set_fault(Some(Box::new(move |call, path| {
+            let is_read = call == Call::Read && path == failing;
+            let fails = is_read
+                && reads
+                    .next()
+                    .is_some_and(|read| [first, first + 2].contains(&read));
+            fails.then(|| std::io::Error::from_raw_os_error(5))
+        })));
+        _ = mend.keep_fetched();
+        disk.set_fault(None);
+        let intact = starts[4] as usize..(BATCHES * starts[1]) as usize;
+        assert!(
+            disk.contents(&path).unwrap()[intact.clone()] == bytes[intact],
+            "{first}"
+        );
+    }
 }
 
 #[test]

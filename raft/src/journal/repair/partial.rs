@@ -9,9 +9,10 @@
 use std::io;
 
 use super::{Mend, MendError, OutputSegment, RangeEnd, Written};
-use crate::disk::{ReadAheadBuffer, SCAN_CHUNK_BYTES, ignore_media_error};
+use crate::disk::{ReadAheadBuffer, ignore_media_error, scan_len};
 use crate::journal::index::Indexer;
 use crate::journal::integrity::damage::{BadRange, DamageMap, Sidecar};
+use crate::journal::quarantine::{Quarantine, QuarantineReason};
 use crate::planted::Bug;
 
 impl Mend {
@@ -54,7 +55,8 @@ impl Mend {
         next_run.map_or(written, |run| run.from_byte.min(written))
     }
 
-    /// Appends the old file's bytes from `from` on. An unreadable block becomes zeros, and the batches after it stay.
+    /// Appends the old file's bytes from `from` on. A block that the scan could not use either may
+    /// be unreadable. It becomes zeros, and the old file stays in quarantine in case the error passes.
     pub(super) fn copy_old_tail(&self, out: &OutputSegment, from: u64) -> io::Result<()> {
         let Some(source) = &self.old_file else {
             return Ok(());
@@ -67,10 +69,22 @@ impl Mend {
         if ignore_media_error(window.is_zero(from, end))? == Some(true) {
             return Ok(());
         }
-        window.skips_unreadable = true;
-        for at in (from..end).step_by(SCAN_CHUNK_BYTES) {
-            let bytes = window.get(at, SCAN_CHUNK_BYTES.min((end - at) as usize), 0)?;
-            out.file.write_all_at(&[bytes], out.len + at - from)?;
+        let runs = self.valid_ranges_to_copy.iter();
+        let parts = runs.flat_map(|run| [(run.from_byte, true), (run.to_byte, false)]);
+        let mut at = from;
+        for (to, is_hole) in parts.chain([(end, true)]) {
+            window.skips_unreadable = is_hole;
+            while at < to.min(end) {
+                let len = scan_len(at, to.min(end));
+                let bytes = window.get(at, len, 0)?;
+                out.file.write_all_at(&[bytes], out.len + at - from)?;
+                at += len as u64;
+            }
+        }
+        if window.first_skipped_error.is_some() {
+            let (disk, dir) = (self.plan.disk.as_ref(), &self.plan.dir);
+            let quarantine = Quarantine::of(disk, dir, self.validator.group)?;
+            quarantine.link_file(QuarantineReason::Damaged, &dir.join(out.name.file_name()))?;
         }
         out.file.sync_all()
     }

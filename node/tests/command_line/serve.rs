@@ -183,7 +183,7 @@ fn dev_cleans_up_after_sighup() {
 }
 
 #[test]
-fn a_clean_stop_of_dev_reports_no_dead_peer() {
+fn a_clean_start_and_stop_of_dev_reports_no_dead_peer() {
     let log = tempfile::NamedTempFile::new().unwrap();
     let mut dev = imprint(&["dev", "--ephemeral", "--log-level", "info"]);
     dev.stdout(Stdio::piped()).stderr(log.reopen().unwrap());
@@ -192,8 +192,10 @@ fn a_clean_stop_of_dev_reports_no_dead_peer() {
     kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(0));
     let log = fs::read_to_string(log.path()).unwrap();
-    let (_, stop) = log.split_once("stopping").expect(&log);
-    assert!(!stop.contains("peer is dead"), "{stop}");
+    assert!(
+        log.contains("stopping") && !log.contains("peer is dead"),
+        "{log}"
+    );
 }
 
 #[test]

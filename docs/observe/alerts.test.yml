@@ -590,7 +590,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: imprint, link: old}
             exp_annotations:
-              summary: "A mirror of link old is halted or sealed."
+              summary: "A mirror of link old is halted or sealing."
               runbook_url: docs/monitoring.md#mirror-alerts
       - {alertname: ImprintMirrorStopped, eval_time: 17m}
       - {alertname: ImprintMirrorSuspect, eval_time: 4m}

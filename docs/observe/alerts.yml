@@ -296,7 +296,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A mirror of link {{ $labels.link }} is halted or sealed."
+          summary: "A mirror of link {{ $labels.link }} is halted or sealing."
           runbook_url: docs/monitoring.md#mirror-alerts
 
       - alert: ImprintMirrorSuspect

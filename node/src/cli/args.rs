@@ -141,7 +141,7 @@ pub enum Command {
     /// Save servers and credentials under a name
     #[command(subcommand)]
     Context(super::contexts::ContextCommand),
-    /// Explain an error reason, such as NO_LEADER
+    /// Explain an error reason, such as NO_LEADER, or a finding of a switch, such as hidden-records
     Explain {
         /// The reason from an error message [default: list all]
         reason: Option<String>,

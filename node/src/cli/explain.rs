@@ -1,10 +1,13 @@
-//! `imprint explain`: the error reference, without a server.
+//! `imprint explain`: the references of errors and findings, without a server.
 
 use super::args::Format;
 use super::exit::{CliError, reason_hint, status_of};
 use super::output::{self, table};
 use imprint_client::{CONNECTION_LOST, Code, NO_ANSWER, TLS_FAILED, UNREACHABLE};
-use imprint_node_state::failure::catalog;
+use imprint_node_state::{
+    failure::catalog,
+    support::{findings, link_view::step_name},
+};
 use serde_json::{Value, json};
 
 /// Reasons that the client reports itself, with whether a retry is safe.
@@ -55,6 +58,10 @@ pub fn run(format: Format, reason: Option<&str>) -> Result<(), CliError> {
         .filter(|entry| wanted.as_ref().is_none_or(|name| name == entry.name))
         .collect();
     if let (Some(reason), []) = (reason, &found[..]) {
+        let name = reason.trim().to_ascii_lowercase().replace(['_', ' '], "-");
+        if let Some(code) = findings::Code::named(&name) {
+            return explain_finding(format, code);
+        }
         return Err(CliError::Usage(format!(
             "unknown reason {reason:?}; `imprint explain` lists all reasons"
         )));
@@ -69,6 +76,29 @@ pub fn run(format: Format, reason: Option<&str>) -> Result<(), CliError> {
             "MEANING" => entry.meaning,
         }
     })
+}
+
+fn explain_finding(format: Format, code: findings::Code) -> Result<(), CliError> {
+    let (name, meaning) = (code.name(), code.meaning());
+    let stops = code.stops().iter();
+    let stops =
+        stops.map(|(step, flag)| json!({ "step": step_name(*step), "flag": flag.text(code) }));
+    let value = json!([{ "finding": name, "meaning": meaning, "stops": Vec::from_iter(stops) }]);
+    output::document(format, &value, || {
+        format!("{name}: {meaning}\n  can stop  {}\n", stopped_steps(code))
+    })
+}
+
+/// The steps that a finding can stop, each with the flag that overrides it.
+pub(super) fn stopped_steps(code: findings::Code) -> String {
+    let stops = code.stops().iter().map(|(step, flag)| match flag {
+        findings::Flag::None => format!("`{}`", step_name(*step)),
+        flag => format!("`{}` without `{}`", step_name(*step), flag.text(code)),
+    });
+    match &Vec::from_iter(stops)[..] {
+        [] => "nothing".to_owned(),
+        stops => stops.join("; "),
+    }
 }
 
 fn entries() -> impl Iterator<Item = Entry> {

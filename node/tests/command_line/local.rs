@@ -55,6 +55,9 @@ fn explain_knows_server_and_client_reasons() {
         assert_eq!(cases[0]["safe_to_retry"], true);
         assert!(cases[0]["hint"].is_string());
     }
+    let finding = imprint(&["explain", "hidden-records"]).output().unwrap();
+    let finding = String::from_utf8(finding.stdout).unwrap();
+    assert!(finding.contains("`promote` without `--ignore hidden-records`"));
     let all = imprint(&["explain"]).output().unwrap().stdout;
     assert!(String::from_utf8(all).unwrap().contains("\nTOPIC_EXISTS "));
     assert_eq!(status(&imprint(&["explain", "NOPE"]).output().unwrap()), 2);

@@ -10,6 +10,10 @@ use crate::released::{VERSION_6, binary_in};
 async fn standby_of(main: &Cluster, topics: &[&str]) -> Cluster {
     let directory = main.dir().display().to_string();
     let standby = one_node(&[QUICK, REQUIRED, ("IMPRINT_MIRROR_SOURCES_DIR", &directory)]).await;
+    follow(main, standby, topics).await
+}
+
+async fn follow(main: &Cluster, standby: Cluster, topics: &[&str]) -> Cluster {
     ok(main, &format!("topic create {}", topics.join(" ")));
     all_ok(
         main,
@@ -127,6 +131,30 @@ async fn a_denied_topic_holds_up_only_itself_and_the_group_offsets() {
     assert!(!mirrors(&standby).contains_key("hr"));
     ok(&standby, "mirror add main hr");
     wait_state(&standby, &["hr"], "mirroring").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_denied_group_stays_named_by_a_leader_that_never_saw_the_source() {
+    let _pair = Cluster::lock_pair();
+    let mut main = one_node(&[REQUIRED]).await;
+    let directory = main.dir().display().to_string();
+    let settings = [QUICK, REQUIRED, ("IMPRINT_MIRROR_SOURCES_DIR", &directory)];
+    let mut standby = follow(&main, Cluster::start_tls(&settings).await, &["orders"]).await;
+    ok(&main, "group seek private orders --to start --yes");
+    wait_position(&standby, "private", "orders", 0).await;
+    ok(&main, "acl deny link all --group private");
+    let (dry_run, finding) = (
+        "mirror failover --link main --dry-run",
+        "group \"private\" has older offsets",
+    );
+    wait_says(&standby, dry_run, finding).await;
+
+    main.kill_all();
+    // That takes three of the intervals at which the other nodes copy the findings.
+    wait_says(&standby, dry_run, "the source was last seen").await;
+    let status = standby.client().admin().status().await.unwrap();
+    standby.kill(status.controller_leader);
+    wait_says(&standby, dry_run, finding).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -99,6 +99,10 @@ async fn failing_back_as_the_page_says_loses_and_doubles_nothing() {
     wait_says(&standby, "mirror status", lacking).await;
     let saved = step(&main, &standby, "failback-save");
     assert!(saved.contains("shop.orders: saved 3 record(s)"), "{saved}");
+    assert!(
+        saved.contains("promoted late") && !saved.contains("not followed"),
+        "{saved}"
+    );
     let copy = format!(
         "mirror fail-back copy {}/old-main --imprint {}",
         standby.dir().display(),

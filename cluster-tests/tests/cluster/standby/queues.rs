@@ -177,13 +177,9 @@ async fn a_move_and_a_promotion_bring_queue_settings_and_a_failover_warns() {
         1,
         r#"queue "other" would lack imprint.share.delay.ms"#,
     );
-    all_ok(
-        &standby,
-        &[
-            "group configure other --replace",
-            "mirror promote --link main",
-        ],
-    );
+    ok(&standby, "group configure other --replace");
+    let promoted = ok(&standby, "mirror promote --link main");
+    assert!(!promoted.contains("not followed: queue"), "{promoted}");
     for queue in ["late", "other"] {
         assert_eq!(settings(&standby, queue), settings(&main, queue));
     }

@@ -5,8 +5,11 @@ use crate::cli::exit::CliError;
 use bytes::Bytes;
 use clap::Args;
 use imprint_client::v1;
-use imprint_node_state::{controller::configs::ChangeConfigs, support::link_view::QUEUE_SETTINGS};
+use imprint_node_state::{controller::configs::ChangeConfigs, support::findings::Code};
 use imprint_proto::envelope;
+
+/// A restore's `--ignore` takes the code of a switch's finding.
+const QUEUE_SETTINGS: &str = Code::QueueSettings.name();
 
 /// Queues that one refusal names.
 const MAX_NAMED: usize = 10;

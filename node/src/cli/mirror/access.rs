@@ -6,10 +6,11 @@ use clap::Subcommand;
 use imprint_client::v1;
 use imprint_node_state::{
     access::{
-        bindings::{operation_name, resource_name},
+        bindings::{WILDCARD, operation_name, resource_name},
         rights::{kind_name, right_name},
         users::MAX_ACLS_PER_USER,
     },
+    controller::settings::check_name,
     support::{private_file, text_file},
 };
 use serde::Deserialize;
@@ -164,6 +165,12 @@ async fn export(context: &Context, link: String, file: &Path) -> Result<(), CliE
     )
 }
 
+fn matches_no_topic(binding: &v1::Binding) -> bool {
+    binding.resource() == v1::BindingResource::Topic
+        && (binding.name != WILDCARD || binding.prefix)
+        && check_name(&binding.name).is_err()
+}
+
 async fn import(context: &Context, file: &Path) -> Result<(), CliError> {
     let text = std::fs::File::open(file)
         .and_then(|open| text_file::read(open, MAX_FILE_BYTES))
@@ -172,6 +179,12 @@ async fn import(context: &Context, file: &Path) -> Result<(), CliError> {
     let content: AccessFile = text_file::json(&text).map_err(invalid)?;
     let bindings = content.bindings.into_iter().map(Binding::into_wire);
     let bindings: Vec<_> = bindings.collect::<Result<_, _>>().map_err(invalid)?;
+    for one in bindings.iter().filter(|one| matches_no_topic(one)) {
+        output::say(&format!(
+            "warning: no topic can have the name {:?}, so its binding has no effect",
+            one.name
+        ));
+    }
     let users = content.users.into_iter().map(User::into_wire);
     let users: Vec<_> = users.collect::<Result<_, _>>().map_err(invalid)?;
     let create = async |bindings: &[v1::Binding]| {

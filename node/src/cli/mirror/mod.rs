@@ -61,7 +61,7 @@ pub enum MirrorCommand {
     /// After a failover, bring the old main site's records to the standby, and fill that site anew
     #[command(subcommand, alias = "failback")]
     FailBack(fail_back::FailBackCommand),
-    /// Let halted or sealed mirrors go on
+    /// Let halted or sealing mirrors go on
     Resume {
         #[command(flatten)]
         mirrors: Selection,
@@ -179,7 +179,7 @@ pub async fn run(context: &Context, command: MirrorCommand) -> Result<(), CliErr
                 context,
                 "resumed",
                 &resumed.topics,
-                "no mirror is halted or sealed",
+                "no mirror is halted or sealing",
             )
         }
         MirrorCommand::Accept { mirrors, yes } => {

@@ -9,7 +9,7 @@ use crate::cli::{
 use imprint_client::v1;
 use imprint_node_state::{
     retention::format,
-    support::{btree, link_view},
+    support::{btree, findings::Code, link_view},
 };
 use serde_json::Value;
 
@@ -145,8 +145,8 @@ fn describe_for(link: &v1::Link, step: Option<v1::SwitchStep>) -> String {
 fn findings(link: &v1::Link, step: Option<v1::SwitchStep>) -> String {
     // Other lines have these.
     let is_told = |one: &v1::SwitchFinding| match one.subject() {
-        v1::SwitchSubject::Right => one.code == "not-followed",
-        _ => one.code == "deleted-here" && link.skipped.contains_key(&one.name),
+        v1::SwitchSubject::Right => one.code == Code::NotFollowed.name(),
+        _ => one.code == Code::DeletedHere.name() && link.skipped.contains_key(&one.name),
     };
     let mut found = link.verdict.clone().unwrap_or_default();
     found.findings.retain(|one| !is_told(one));

@@ -6,7 +6,7 @@ use crate::cli::{
 };
 use clap::Args;
 use imprint_client::v1::{self, SwitchStep, preview_switch_request::Step};
-use imprint_node_state::support::{btree, link_view};
+use imprint_node_state::support::{btree, findings::Code, link_view};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -43,6 +43,9 @@ pub struct PromoteArgs {
     /// Afterwards delete the link of --link, with its promoted offsets and its warnings of late writes at the source
     #[arg(long, requires = "link", conflicts_with = "topics")]
     delete_link: bool,
+    /// Schemas and users have switched with an earlier failover.
+    #[arg(skip)]
+    is_fail_back: bool,
 }
 
 impl PromoteArgs {
@@ -57,6 +60,7 @@ impl PromoteArgs {
             ignore: Vec::new(),
             dry_run: false,
             delete_link: false,
+            is_fail_back: true,
         }
     }
 }
@@ -217,13 +221,18 @@ pub async fn promote(context: &Context, args: PromoteArgs) -> Result<(), CliErro
         return verdict::show_preview(context, SwitchStep::Promote, &preview);
     }
     let mut waiting = WaitReporter::new(context);
-    let promoted = loop {
+    let mut promoted = loop {
         match context.client.mirrors().promote(request.clone()).await? {
             promoted if promoted.done => break promoted,
             promoted => waiting.report(&promoted.waiting_for, promoted.verification.as_ref())?,
         }
     };
     drop(waiting);
+    if let Some(verdict) = promoted.verdict.as_mut().filter(|_| args.is_fail_back) {
+        verdict
+            .findings
+            .retain(|one| one.code != Code::NotFollowed.name());
+    }
     let (verification, kept) = (
         promoted.verification.unwrap_or_default(),
         btree::map(&promoted.kept_offsets),
@@ -326,7 +335,7 @@ fn only_brings_back_topics(link: &v1::Link) -> bool {
     let findings = || link.verdict.iter().flat_map(|verdict| &verdict.findings);
     let deleted = btree::set(
         findings()
-            .filter(|one| one.code == "deleted")
+            .filter(|one| one.code == Code::Deleted.name())
             .map(|one| &one.name),
     );
     let mut refusals =

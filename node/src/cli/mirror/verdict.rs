@@ -4,14 +4,17 @@ use super::lines;
 use crate::cli::{context::Context, exit::CliError, output};
 use clap::builder::PossibleValuesParser;
 use imprint_client::v1::{self, SwitchStep, preview_switch_request::Step};
-use imprint_node_state::support::link_view::{self, sentence, step_name, stop_of};
+use imprint_node_state::support::{
+    findings::Code,
+    link_view::{self, sentence, step_name, stop_of},
+};
 use serde_json::json;
 use std::time::Duration;
 
 const WARNING_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub fn ignorable(step: SwitchStep) -> PossibleValuesParser {
-    PossibleValuesParser::new(link_view::ignorable(step).iter().copied())
+    PossibleValuesParser::new(Code::ignorable(step))
 }
 
 /// A finding, with the steps that it stops, or with what it means for `step`.
@@ -95,7 +98,7 @@ pub async fn warn_before_deletion(context: &Context, topics: &[String]) {
     for link in links.filter(|link| link.mirrors.iter().any(|one| topics.contains(&one.topic))) {
         for finding in link.verdict.unwrap_or_default().findings {
             // Without a topic, it says that the positions are unknown.
-            if finding.code == "own-position"
+            if finding.code == Code::OwnPosition.name()
                 && finding.topics.iter().all(|topic| topics.contains(topic))
             {
                 output::say(&format!("warning: {}", sentence(&finding, None)));

@@ -108,11 +108,15 @@ impl Following {
         settings.is_some() && settings != self.queues.get(group)
     }
 
+    /// An entry of [`Self::not_followed`].
+    #[doc(hidden)]
+    pub const QUEUE_SETTINGS: &str = "queue settings";
+
     pub fn not_followed(&self) -> Vec<String> {
         let parts = [
             (self.spec.schemas, "schemas"),
             (self.spec.users, "users and rights"),
-            (self.spec.queues, "queue settings"),
+            (self.spec.queues, Self::QUEUE_SETTINGS),
         ];
         let off = parts.into_iter().filter(|(is_on, _)| !is_on);
         off.map(|(_, part)| part.to_owned())
@@ -127,6 +131,24 @@ impl ControllerState {
     pub fn has_switched(&self, link: &str) -> bool {
         let mut mirrors = self.sections.mirrors.of_link(link).peekable();
         mirrors.peek().is_some() && mirrors.all(|(_, mirror)| mirror.is_promoted())
+    }
+
+    /// What a link could follow and does not. A link from Kafka can follow nothing, and one that has switched no longer does.
+    #[doc(hidden)]
+    pub fn not_followed(&self, name: &str) -> Vec<String> {
+        let mirrors = &self.sections.mirrors;
+        let Some(link) = mirrors.links.get(name).filter(|_| !self.has_switched(name)) else {
+            return Vec::new();
+        };
+        let is_from_kafka = !link.spec.source.kafka.is_empty()
+            || mirrors
+                .of_link(name)
+                .any(|(_, mirror)| mirror.is_from_kafka());
+        match self.following(link.first_producer_id) {
+            Some(following) => following.not_followed(),
+            None if is_from_kafka => Vec::new(),
+            None => Following::default().not_followed(),
+        }
     }
 
     /// Whether the record's link has switched or was deleted.

@@ -4,18 +4,6 @@ use imprint_proto::v1::{self, link_source::Kind};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// The code of the findings about settings that a queue would lack. A restore's `--ignore` takes it too.
-pub const QUEUE_SETTINGS: &str = "queue-settings";
-
-/// The codes of the findings that `--ignore` overrides.
-pub fn ignorable(step: v1::SwitchStep) -> &'static [&'static str] {
-    match step {
-        v1::SwitchStep::MoveGroup => &["halted", "hidden-offsets", QUEUE_SETTINGS, "suspect"],
-        v1::SwitchStep::Promote => &["hidden-records", QUEUE_SETTINGS],
-        _ => &[],
-    }
-}
-
 /// How a finding stops a step, unless the request overrides that.
 pub fn stop_of(finding: &v1::SwitchFinding, step: v1::SwitchStep) -> Option<&v1::SwitchStop> {
     let mut stops = finding.stops.iter();

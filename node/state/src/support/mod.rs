@@ -4,6 +4,7 @@ pub mod btree;
 pub mod contexts;
 pub mod escape;
 pub mod fan_out;
+pub mod findings;
 pub(crate) mod http_client;
 pub mod link_view;
 pub mod pattern;

@@ -59,6 +59,11 @@ fn after_a_switch_a_new_topic_waits_although_the_link_names_it() {
     let sites = Sites::start();
     sites.link("a,salaries");
     sites.here.ok("mirror failover --link main --yes");
+    assert_reports(
+        &sites.here.run("mirror add main salaries", ""),
+        1,
+        "add it again once it is there",
+    );
     sites.source.ok("topic create salaries");
     sites.source.pipe("produce salaries", "100\n");
     sites.until_says(
@@ -155,4 +160,17 @@ fn a_moved_group_that_begins_a_further_topic_at_the_source_is_named() {
     assert!(!here.ok("mirror status").contains("billing"));
     source.ok("group seek billing b --to end -y");
     sites.until_says("mirror status", "would repeat 3 offset(s)");
+}
+
+#[test]
+fn an_imported_binding_that_can_match_no_topic_is_warned_of() {
+    let (live, file) = (Live::start(1), tempfile::NamedTempFile::new().unwrap());
+    let denial = r#"{"host": "*", "name": "t ", "operation": "READ", "permission": "DENY", "prefix": false, "principal": "User:bob", "resource": "TOPIC"}"#;
+    std::fs::write(&file, format!(r#"{{"bindings": [{denial}], "users": []}}"#)).unwrap();
+    let import = format!("mirror access import {}", file.path().display());
+    assert_reports(
+        &live.run(&import, ""),
+        0,
+        r#"no topic can have the name "t ""#,
+    );
 }

@@ -219,12 +219,13 @@ async fn an_open_transaction_is_named_spares_new_topics_and_is_lost_only_with_co
     ok(&cluster, "mirror add t other");
     wait_state(&cluster, &["other"], "mirroring").await;
     assert_eq!(count(&cluster, "other -g app"), 6);
-    says(
+    let said = says(
         &cluster,
         "mirror failover other --dry-run",
         1,
         "open transaction",
     );
+    assert!(!said.contains("not followed"), "{said}");
 
     says(
         &cluster,

@@ -3,7 +3,7 @@
 use super::{transactions::describe, verdict::Seen};
 use crate::{
     controller::{ControllerState, settings::Settings},
-    core::LocalNode,
+    core::{CONTROLLER, LocalNode},
 };
 use bytes::Bytes;
 use imprint_mirror::Fetched;
@@ -24,6 +24,7 @@ pub struct Board {
     slots: Mutex<BTreeMap<u64, Arc<Slot>>>,
     /// By link, while this node leads the controller.
     pub notes: Mutex<BTreeMap<String, LinkNotes>>,
+    /// By link, on every node.
     pub(super) seen: Mutex<BTreeMap<String, Seen>>,
 }
 
@@ -210,9 +211,22 @@ impl Board {
         work.await
     }
 
-    pub(super) fn retain_links(&self, is_kept: impl Fn(&String) -> bool) {
-        self.notes.lock().retain(|name, _| is_kept(name));
-        self.seen.lock().retain(|name, _| is_kept(name));
+    pub(super) fn retain_links(&self, state: &ControllerState, has_task: impl Fn(&String) -> bool) {
+        self.notes.lock().retain(|name, _| has_task(name));
+        self.seen.lock().retain(|name, seen| {
+            let link = state.sections.mirrors.links.get(name);
+            link.is_some_and(|link| link.first_producer_id == seen.link_id)
+        });
+    }
+
+    /// Gives the links that lack a last look this node's.
+    pub(super) fn add_last_looks(&self, links: &mut BTreeMap<String, LinkNotes>) {
+        for (name, seen) in self.seen.lock().iter() {
+            let notes = links.entry(name.clone()).or_default();
+            if notes.seen.is_empty() {
+                notes.seen = seen.encode();
+            }
+        }
     }
 
     /// A slot stays while it is referenced, so that a partition never has two.
@@ -258,8 +272,9 @@ impl LocalNode {
             Some((id, progress))
         };
         let mut links = self.mirrors.notes.lock().clone();
-        for (name, seen) in self.mirrors.seen.lock().iter() {
-            links.entry(name.clone()).or_default().seen = seen.encode();
+        // In a merged report, another node's copy would replace the leader's notes.
+        if self.led_replica(CONTROLLER).is_some() {
+            self.mirrors.add_last_looks(&mut links);
         }
         MirrorReport {
             partitions: slots.into_iter().filter_map(progress).collect(),

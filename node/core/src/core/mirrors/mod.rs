@@ -191,6 +191,7 @@ impl Mirrors {
             _ = stopping.wait_for(|stopping| *stopping) => {}
             () = reconcile => {}
             () = self.run_standbys() => {}
+            () = self.copy_last_looks() => {}
         }
         // The copiers end by themselves, once their proposals are decided.
         std::future::pending::<()>().await;
@@ -250,7 +251,7 @@ impl Mirrors {
         link_tasks.retain(|id, task| links.contains_key(id) && !task.is_finished());
         self.node
             .mirrors
-            .retain_links(|name| links.values().any(|link| *link == name));
+            .retain_links(state, |name| links.values().any(|link| *link == name));
         for (id, name) in links {
             let spawn = || {
                 AbortOnDropHandle::new(tokio::spawn(link_task::run(Arc::clone(self), name.clone())))

@@ -7,7 +7,7 @@ use super::{
     move_group::{link_of, needed_by, topics_of},
     names, select_of_one_link,
     switch::ends_of,
-    verdict::{Ask, Case, Flag, Look, Step, not_reached, running_here, unchecked},
+    verdict::{Ask, Case, Look, Step, not_reached, running_here, unchecked},
 };
 use crate::{
     access::{Resource, Right},
@@ -91,7 +91,7 @@ impl Mirrors {
             Err(failure) => (
                 None,
                 Vec::new(),
-                vec![unchecked(&link, &failure).refuses(Step::Promote, Flag::None)],
+                vec![unchecked(&link, &failure).refuses(Step::Promote)],
             ),
         };
         let source = look.as_ref().and_then(|look| look.facts(&groups));
@@ -175,7 +175,7 @@ impl Mirrors {
             ..Case::new(Ask::Move(request), &state, (&link, &mirrors), &report)
         };
         let mut found = match &look {
-            Err(failure) => vec![unchecked(&link, failure).refuses(Step::MoveGroup, Flag::None)],
+            Err(failure) => vec![unchecked(&link, failure).refuses(Step::MoveGroup)],
             Ok(look) => {
                 let ends = ends_of(&mirrors, &look.surveyed.logs);
                 Vec::from_iter(groups.iter().flat_map(|one| {

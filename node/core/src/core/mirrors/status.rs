@@ -8,7 +8,6 @@ use crate::{
     controller::{
         ControllerState,
         mirrors::{LinkRecord, MirrorRecord},
-        standby::Following,
     },
     core::{ask_each, forwarded, routing::query::questions},
     failure::Failure,
@@ -49,6 +48,7 @@ impl Mirrors {
                 }
             }
         }
+        self.node.mirrors.add_last_looks(&mut merged.links);
         merged.name_transactions();
         merged
     }
@@ -148,10 +148,7 @@ impl Mirrors {
             following: following.map(|one| one.spec.to_wire()),
             following_age_ms: following
                 .and_then(|one| Some(now_us.saturating_sub(one.synced_us?) / 1000)),
-            not_followed: match state.has_switched(name) {
-                true => Vec::new(),
-                false => following.unwrap_or(&Following::default()).not_followed(),
-            },
+            not_followed: state.not_followed(name),
             verdict: None,
         }
     }

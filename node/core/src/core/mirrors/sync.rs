@@ -324,9 +324,14 @@ impl Mirrors {
         let (at_us, context) = (self.clock.now_micros(), context.within(context.left() / 2));
         let survey = with_deadline(&context, client.source.survey(&waits)).await?;
         let synced = self.sync(link, &survey, at_us).await;
-        synced
-            .problems
-            .into_iter()
+        let is_missing = |name: &&String| {
+            !name.contains('*') && waits(name) && !survey.topics.contains_key(*name)
+        };
+        let missing = names.iter().filter(is_missing).map(|name| {
+            format!("the source does not show topic {name:?}, and a link that has switched copies no topic by itself: add it again once it is there")
+        });
+        let mut problems = synced.problems.into_iter().chain(missing);
+        problems
             .next()
             .map_or(Ok(()), |problem| Err(refused(problem)))
     }

@@ -9,7 +9,7 @@ use super::{
     old_format::read_some,
     sources::SourceClient,
     sync::with_deadline,
-    verdict::{Case, Effect, Finding, Flag, Step, Subject},
+    verdict::{Case, Code, Effect, Finding, Step, Subject},
 };
 use crate::{
     controller::{
@@ -108,7 +108,7 @@ fn warning(link: &str, open: &[(u64, OpenTransaction)], report: &MirrorReport) -
     }));
     let text = format!("open at the source: {listed}. A timeout there would lose those records");
     let finding = Finding::new(
-        "open-transaction",
+        Code::OpenTransaction,
         (Subject::Link, link),
         Effect::Loses,
         text,
@@ -142,10 +142,10 @@ impl Mirrors {
         if !self.has_safeguards() {
             // Nothing would remember the transaction until its timeout.
             return Ok(Vec::from_iter(
-                warning.map(|one| one.refuses(Step::Promote, Flag::None)),
+                warning.map(|one| one.refuses(Step::Promote)),
             ));
         }
-        let mut findings = Vec::from_iter(warning.map(|one| one.delays(Step::Promote, Flag::None)));
+        let mut findings = Vec::from_iter(warning.map(|one| one.delays(Step::Promote)));
         for name in mirrors {
             let own = open.iter().filter(|(_, one)| one.topic == name.name);
             let mut own = Vec::from_iter(own.map(|(_, one)| (one.partition, one.first_offset)));
@@ -170,8 +170,11 @@ impl Mirrors {
                 );
                 match outcome? {
                     None => findings.push(
-                        about("open-transaction", format!("{which} is open at the source"))
-                            .delays(Step::Promote, Flag::None),
+                        about(
+                            Code::OpenTransaction,
+                            format!("{which} is open at the source"),
+                        )
+                        .delays(Step::Promote),
                     ),
                     Some(false) if !request.accept_aborted => aborted.push(which),
                     Some(_) => settled.push((index, first)),
@@ -182,10 +185,10 @@ impl Mirrors {
                     "a promotion has waited for {}, which the source then aborted. Those records are on neither side",
                     list(aborted.into_iter())
                 );
-                let finding = about("aborted-transaction", text).way_on(
+                let finding = about(Code::AbortedTransaction, text).way_on(
                     "make sure that their application writes them again, and pass --accept-aborted",
                 );
-                findings.push(finding.refuses(Step::Promote, Flag::AcceptAborted));
+                findings.push(finding.refuses(Step::Promote));
             }
             own.retain(|(index, first)| {
                 let awaited = &partitions[*index as usize].awaited;

@@ -1,6 +1,6 @@
 //! The rule about what a promoted topic may delete on a low disk.
 
-use super::{Ask, Case, Effect, Finding, Here, Subject};
+use super::{Ask, Case, Code, Effect, Finding, Here, Subject};
 use crate::{core::mirrors::peak::READERS_WARNING, retention::Retention};
 
 pub(super) fn readers_without_group(case: &Case<'_>, _: &Here) -> Vec<Finding> {
@@ -13,7 +13,7 @@ pub(super) fn readers_without_group(case: &Case<'_>, _: &Here) -> Vec<Finding> {
     let warns = matches!(case.ask, Ask::Promote(_) | Ask::Failover(_)) && has_excess();
     Vec::from_iter(warns.then(|| {
         let (link, text) = ((Subject::Link, case.link), READERS_WARNING.to_owned());
-        Finding::new("excess", link, Effect::Loses, text)
+        Finding::new(Code::Excess, link, Effect::Loses, text)
             .way_on("have such readers commit their offsets in a group")
     }))
 }

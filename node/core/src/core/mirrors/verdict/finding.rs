@@ -1,5 +1,7 @@
 //! One thing that a switch would lose, repeat, expose or leave behind.
 
+pub(in crate::core::mirrors) use crate::support::findings::Code;
+use crate::support::findings::Flag;
 use imprint_proto::v1;
 pub(in crate::core::mirrors) use v1::{
     SwitchEffect as Effect, SwitchStep as Step, SwitchSubject as Subject,
@@ -7,33 +9,6 @@ pub(in crate::core::mirrors) use v1::{
 
 /// Limit of a name, a text and a way on, each of which may quote the source.
 const MAX_TEXT_BYTES: usize = 2000;
-
-/// The flag that overrides a stop.
-#[derive(Clone, Copy, PartialEq)]
-pub(in crate::core::mirrors) enum Flag {
-    None,
-    AbandonGroup,
-    AbandonTopic,
-    AcceptAborted,
-    Force,
-    Overwrite,
-    /// `--ignore` with the finding's code, which must be in [`crate::support::link_view::ignorable`].
-    Ignore,
-}
-
-impl Flag {
-    pub(super) fn text(self, code: &str) -> String {
-        match self {
-            Self::None => String::new(),
-            Self::AbandonGroup => "--abandon-group".to_owned(),
-            Self::AbandonTopic => "--abandon-topic".to_owned(),
-            Self::AcceptAborted => "--accept-aborted".to_owned(),
-            Self::Force => "--force".to_owned(),
-            Self::Overwrite => "--overwrite".to_owned(),
-            Self::Ignore => format!("--ignore {code}"),
-        }
-    }
-}
 
 /// A warning, unless it is made to stop a step.
 #[derive(Clone, Debug)]
@@ -45,12 +20,12 @@ fn bounded(mut text: String) -> String {
 }
 
 impl Finding {
-    /// `code` names the rule. `text` names the subject, and no other that the caller might not see, but see [`Self::in_topic`].
-    pub fn new(code: &str, (subject, name): (Subject, &str), effect: Effect, text: String) -> Self {
+    /// `text` names the subject, and no other that the caller might not see, but see [`Self::in_topic`].
+    pub fn new(code: Code, (subject, name): (Subject, &str), effect: Effect, text: String) -> Self {
         let is_of_topic = matches!(subject, Subject::Topic | Subject::Setting);
         let name = bounded(name.to_owned());
         Self(v1::SwitchFinding {
-            code: code.to_owned(),
+            code: code.name().to_owned(),
             subject: subject.into(),
             topics: Vec::from_iter(is_of_topic.then(|| name.clone())),
             name,
@@ -71,12 +46,22 @@ impl Finding {
         self
     }
 
-    pub fn refuses(self, step: Step, flag: Flag) -> Self {
-        self.stops(step, flag, false)
+    /// The [table](Code::stops) has the flag that overrides this.
+    pub fn refuses(self, step: Step) -> Self {
+        self.stops(step, false)
     }
 
-    pub fn delays(self, step: Step, flag: Flag) -> Self {
-        self.stops(step, flag, true)
+    /// As [`Self::refuses`], in a case that no flag may override.
+    pub fn always_refuses(self, step: Step) -> Self {
+        let mut refusing = self.refuses(step);
+        if let Some(stop) = refusing.0.stops.last_mut() {
+            stop.flag.clear();
+        }
+        refusing
+    }
+
+    pub fn delays(self, step: Step) -> Self {
+        self.stops(step, true)
     }
 
     /// The cluster's health reports it.
@@ -93,11 +78,14 @@ impl Finding {
         if condition { change(self) } else { self }
     }
 
-    fn stops(mut self, step: Step, flag: Flag, waits: bool) -> Self {
+    fn stops(mut self, step: Step, waits: bool) -> Self {
+        let code = Code::named(&self.0.code).expect("a rule's finding has a code of the table");
+        let flag = code.flag(step);
+        debug_assert!(flag.is_some(), "the table lacks {step:?} for {code:?}");
         self.0.stops.push(v1::SwitchStop {
             step: step.into(),
             waits,
-            flag: flag.text(&self.0.code),
+            flag: flag.unwrap_or(Flag::None).text(code),
             is_overridden: false,
         });
         self

@@ -1,6 +1,6 @@
 //! The rules about groups and queues.
 
-use super::{Ask, Case, Effect, Finding, Flag, Here, SourceFacts, Step, Subject};
+use super::{Ask, Case, Code, Effect, Finding, Here, SourceFacts, Step, Subject};
 use crate::{
     consumer_groups::classic::consumer_protocol,
     controller::{ControllerState, mirrors::topics::MirrorName},
@@ -56,7 +56,7 @@ pub(super) fn at_source(case: &Case<'_>, source: &SourceFacts<'_>) -> Vec<Findin
 
 fn members(step: Step, group: &SourceGroup, mirrors: &[MirrorName]) -> Option<Finding> {
     let name = group.has_members.then_some(&group.name)?;
-    let about = |effect, text| Finding::new("members", subject_of(group), effect, text);
+    let about = |effect, text| Finding::new(Code::Members, subject_of(group), effect, text);
     if step == Step::MoveGroup {
         let finding = about(
             Effect::Repeats,
@@ -65,7 +65,7 @@ fn members(step: Step, group: &SourceGroup, mirrors: &[MirrorName]) -> Option<Fi
         return Some(
             finding
                 .way_on("stop them, and wait until their sessions have ended")
-                .refuses(step, Flag::None),
+                .refuses(step),
         );
     }
     let assigned = group
@@ -90,14 +90,12 @@ fn members(step: Step, group: &SourceGroup, mirrors: &[MirrorName]) -> Option<Fi
         finding
             .in_topic(topic)
             .way_on("move it first, or pass --abandon-group")
-            .refuses(step, Flag::AbandonGroup),
+            .refuses(step),
     )
 }
 
 fn not_movable(finding: Finding) -> Finding {
-    finding
-        .refuses(Step::MoveGroup, Flag::None)
-        .refuses(Step::Promote, Flag::AbandonGroup)
+    finding.refuses(Step::MoveGroup).refuses(Step::Promote)
 }
 
 /// An ordered queue is not copied to a cluster that would deliver it in any order.
@@ -114,7 +112,7 @@ fn lacks_order(case: &Case<'_>, group: &SourceGroup) -> Option<Finding> {
         "queue {:?} would lack its position and its key order, which needs logical version 7",
         group.name
     );
-    let finding = Finding::new("key-order", subject_of(group), Effect::Repeats, text);
+    let finding = Finding::new(Code::KeyOrder, subject_of(group), Effect::Repeats, text);
     Some(not_movable(
         finding
             .in_topic(&first.topic)
@@ -130,7 +128,7 @@ fn not_copied(group: &SourceGroup) -> Option<Finding> {
         group.problem.as_ref()?
     );
     Some(Finding::new(
-        "offsets-unknown",
+        Code::OffsetsUnknown,
         subject_of(group),
         Effect::Repeats,
         text,
@@ -144,7 +142,7 @@ fn unreadable(group: &SourceGroup) -> Option<Finding> {
         group.problem.as_ref()?
     );
     Some(not_movable(Finding::new(
-        "offsets-unknown",
+        Code::OffsetsUnknown,
         subject_of(group),
         Effect::Unknown,
         text,
@@ -163,7 +161,7 @@ pub(in crate::core::mirrors) fn left_out(
         let next = log.start.max(one.next_offset);
         let last = first_copied(topic, index).filter(|first| next < *first)? - 1;
         let text = format!("group {:?} has yet to read offsets {next} to {last} of {topic}/{index}, which the link leaves out", group.name);
-        let finding = Finding::new("left-out", subject_of(group), Effect::Loses, text);
+        let finding = Finding::new(Code::LeftOut, subject_of(group), Effect::Loses, text);
         Some(not_movable(finding.in_topic(topic).way_on("let it read them at the source")))
     })
 }
@@ -182,16 +180,15 @@ pub(in crate::core::mirrors) fn not_reached(
             report,
         )?;
         let about = |text| {
-            Finding::new("not-reached", subject_of(group), Effect::Loses, text).in_topic(topic)
+            Finding::new(Code::NotReached, subject_of(group), Effect::Loses, text).in_topic(topic)
         };
         Some(match &end.0.find(state).ok()?.halt {
             Some(halt) => about(format!(
                 "group {:?} has read further than mirror {topic:?}, which is halted: {}",
                 group.name, halt.reason
             ))
-            .refuses(Step::MoveGroup, Flag::None),
-            None => about(format!("for group {:?}, {behind}", group.name))
-                .delays(Step::MoveGroup, Flag::None),
+            .refuses(Step::MoveGroup),
+            None => about(format!("for group {:?}, {behind}", group.name)).delays(Step::MoveGroup),
         })
     });
     findings.collect()
@@ -241,12 +238,8 @@ pub(super) fn further_here(case: &Case<'_>, here: &Here) -> Vec<Finding> {
             "group {:?} is at offset {next} of {}/{} here, and would go back to {}",
             group.name, there.topic, there.partition, there.next_offset
         );
-        let finding = Finding::new("further-here", subject_of(group), Effect::Repeats, text);
-        Some(
-            finding
-                .in_topic(&there.topic)
-                .refuses(Step::MoveGroup, Flag::Overwrite),
-        )
+        let finding = Finding::new(Code::FurtherHere, subject_of(group), Effect::Repeats, text);
+        Some(finding.in_topic(&there.topic).refuses(Step::MoveGroup))
     };
     source
         .groups
@@ -258,12 +251,12 @@ pub(super) fn further_here(case: &Case<'_>, here: &Here) -> Vec<Finding> {
 /// As [`further_here`], for a group that has members here, or may have.
 pub(in crate::core::mirrors) fn running_here(group: &SourceGroup, failure: Failure) -> Finding {
     Finding::new(
-        "members-here",
+        Code::MembersHere,
         subject_of(group),
         Effect::Repeats,
         failure.message,
     )
-    .refuses(Step::MoveGroup, Flag::None)
+    .refuses(Step::MoveGroup)
 }
 
 /// The positions that would go back to the source's if a mirror were copied again.
@@ -277,7 +270,7 @@ pub(super) fn own_positions(case: &Case<'_>, here: &Here) -> Vec<Finding> {
                 failure.message
             );
             return vec![Finding::new(
-                "own-position",
+                Code::OwnPosition,
                 (Subject::Link, case.link),
                 Effect::Unknown,
                 text,
@@ -304,7 +297,7 @@ pub(super) fn own_positions(case: &Case<'_>, here: &Here) -> Vec<Finding> {
                 own.topic,
                 offsets.join(" ")
             );
-            let finding = Finding::new("own-position", (subject, name), Effect::Repeats, text)
+            let finding = Finding::new(Code::OwnPosition, (subject, name), Effect::Repeats, text)
                 .in_topic(&own.topic);
             findings.push(finding.way_on(format!(
                 "stop it first, and afterwards set its position with `imprint group {command}`"

@@ -1,6 +1,6 @@
 //! The rules about a link as a whole.
 
-use super::{Case, Effect, Finding, Flag, Here, Step, Subject};
+use super::{Case, Code, Effect, Finding, Here, Step, Subject};
 use crate::core::mirrors::visible::HIDDEN_PROBLEM;
 
 /// What holds up the link's task or its standby's rounds. A step that is under way does their work itself.
@@ -15,11 +15,11 @@ pub(super) fn problems(case: &Case<'_>, here: &Here) -> Vec<Finding> {
         .filter(|(_, one)| one.link == case.link);
     let of_task = notes
         .flat_map(|notes| &notes.problems)
-        .map(|text| ("link", text));
+        .map(|text| (Code::Link, text));
     let of_standby = followings
         .flat_map(|(_, one)| &one.problems)
-        .map(|text| ("following", text));
-    let finding = |(code, text): (&str, &String)| {
+        .map(|text| (Code::Following, text));
+    let finding = |(code, text): (Code, &String)| {
         let text = match here.hides_problems {
             true => HIDDEN_PROBLEM,
             false => text.as_str(),
@@ -29,6 +29,6 @@ pub(super) fn problems(case: &Case<'_>, here: &Here) -> Vec<Finding> {
     };
     let of_standby = of_standby
         .map(finding)
-        .map(|one| one.refuses(Step::Promote, Flag::None));
+        .map(|one| one.refuses(Step::Promote));
     of_task.map(finding).chain(of_standby).collect()
 }

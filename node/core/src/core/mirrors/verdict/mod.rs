@@ -20,7 +20,7 @@ mod source;
 mod tests;
 mod topics;
 
-pub(super) use finding::{Effect, Finding, Flag, Step, Subject};
+pub(super) use finding::{Code, Effect, Finding, Step, Subject};
 pub(super) use groups::{left_out, not_reached, running_here};
 pub(super) use ruling::Verdict;
 pub(super) use seen::Seen;
@@ -35,7 +35,7 @@ use crate::{
     },
     failure::Failure,
     request::context::CallContext,
-    support::link_view,
+    support::{findings::Flag, link_view},
 };
 use imprint_proto::v1;
 use std::{collections::BTreeMap, time::Duration};
@@ -145,7 +145,7 @@ impl<'a> Ask<'a> {
     }
 
     pub fn check(self) -> Result<(), Failure> {
-        let known = self.step().map_or(&[][..], link_view::ignorable);
+        let known = self.step().map(Code::ignorable).unwrap_or_default();
         match self
             .ignored()
             .iter()
@@ -163,19 +163,22 @@ impl<'a> Ask<'a> {
         }
     }
 
-    fn has_flag(self, flag: &str, finding: &v1::SwitchFinding) -> bool {
-        let is = |known: Flag| known.text(&finding.code) == flag;
-        match self {
-            _ if is(Flag::Ignore) => self.ignored().contains(&finding.code),
-            Self::Promote(request) if is(Flag::AbandonGroup) => {
+    /// Whether the request has the flag that lets its step pass this stop.
+    fn overrides(self, finding: &v1::SwitchFinding, stop: &v1::SwitchStop) -> bool {
+        let flag = Code::named(&finding.code)
+            .filter(|_| self.step() == Some(stop.step()) && !stop.flag.is_empty())
+            .and_then(|code| code.flag(stop.step()));
+        match (flag.unwrap_or(Flag::None), self) {
+            (Flag::Ignore, _) => self.ignored().contains(&finding.code),
+            (Flag::AbandonGroup, Self::Promote(request)) => {
                 matches_any(&request.abandon_groups, &finding.name)
             }
-            Self::Promote(request) if is(Flag::AbandonTopic) => {
+            (Flag::AbandonTopic, Self::Promote(request)) => {
                 matches_any(&request.abandon_topics, &finding.name)
             }
-            Self::Promote(request) => is(Flag::AcceptAborted) && request.accept_aborted,
-            Self::Move(request) => is(Flag::Overwrite) && request.overwrite,
-            Self::Failover(request) => is(Flag::Force) && request.force,
+            (Flag::AcceptAborted, Self::Promote(request)) => request.accept_aborted,
+            (Flag::Overwrite, Self::Move(request)) => request.overwrite,
+            (Flag::Force, Self::Failover(request)) => request.force,
             _ => false,
         }
     }
@@ -229,7 +232,7 @@ impl<'a> Case<'a> {
         match self.ask {
             Ask::Health => finding.is_problem,
             Ask::Verify => {
-                finding.code == source::HIDDEN_RECORDS
+                finding.code == Code::HiddenRecords.name()
                     || finding.effect() == Effect::Unknown && self.source.is_none()
             }
             Ask::Move(_) => {
@@ -263,10 +266,7 @@ fn judge(case: &Case<'_>, here: &Here) -> Verdict {
     let mut findings = Vec::from_iter(findings.filter(|one| case.concerns(one)));
     for finding in &mut findings {
         for at in 0..finding.stops.len() {
-            let stop = &finding.stops[at];
-            let has_flag =
-                Some(stop.step()) == case.ask.step() && case.ask.has_flag(&stop.flag, finding);
-            finding.stops[at].is_overridden = has_flag;
+            finding.stops[at].is_overridden = case.ask.overrides(finding, &finding.stops[at]);
         }
     }
     Verdict::new(

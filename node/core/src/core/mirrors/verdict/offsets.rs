@@ -1,6 +1,6 @@
 //! The rules about group offsets that the link does not copy.
 
-use super::{Ask, Case, Effect, Finding, Here, Subject};
+use super::{Ask, Case, Code, Effect, Finding, Here, Subject};
 use crate::{
     controller::mirrors::offsets::SourceGroupRecord, core::mirrors::groups::GroupPositions,
     support::btree, version::SOURCE_GROUPS,
@@ -24,7 +24,7 @@ pub(super) fn awaited(case: &Case<'_>, _: &Here) -> Vec<Finding> {
             "group offsets wait for topic {topic:?}, which may hold their output. Meanwhile retention keeps what groups would read again"
         );
         Finding::new(
-            "offsets-wait",
+            Code::OffsetsWait,
             (Subject::Topic, topic),
             Effect::Repeats,
             text,
@@ -126,7 +126,7 @@ pub(super) fn unfollowed(case: &Case<'_>, here: &Here) -> Vec<Finding> {
             "it is unknown whether a group was used here, and so is no longer followed: {why}"
         );
         vec![Finding::new(
-            "used-here",
+            Code::UsedHere,
             (Subject::Link, case.link),
             Effect::Unknown,
             text,
@@ -159,7 +159,7 @@ pub(super) fn unfollowed(case: &Case<'_>, here: &Here) -> Vec<Finding> {
         let text = format!(
             "{kind} {name:?} is no longer followed, since it was moved or used here. Its consumers at the source {outcome} after a switch"
         );
-        let finding = Finding::new("used-here", (subject, name), effect, text);
+        let finding = Finding::new(Code::UsedHere, (subject, name), effect, text);
         Some(match case.ask {
             Ask::Move(_) => finding.way_on("--overwrite replaces its positions here"),
             Ask::Promote(_) if !case.is_preview => with_noted_positions(case, there, finding),

@@ -1,6 +1,6 @@
 //! The settings of the queues whose positions a link copies. A move and a promotion bring them; a failover has only those that the link follows.
 
-use super::{Ask, Case, Effect, Finding, Flag, SourceFacts, Step, Subject};
+use super::{Ask, Case, Code, Effect, Finding, SourceFacts, Step, Subject};
 use crate::{
     controller::{ControllerState, mirrors::matches_any, settings::Settings, standby::Following},
     core::{
@@ -9,7 +9,6 @@ use crate::{
     },
     failure::Failure,
     request::context::CallContext,
-    support::link_view::QUEUE_SETTINGS,
 };
 use imprint_mirror::SourceGroup;
 
@@ -113,7 +112,7 @@ pub(super) fn settings(case: &Case<'_>, source: &SourceFacts<'_>) -> Vec<Finding
         let name = &group.name;
         let about = |text| {
             Finding::new(
-                QUEUE_SETTINGS,
+                Code::QueueSettings,
                 (Subject::Queue, name),
                 Effect::LeavesBehind,
                 text,
@@ -142,10 +141,8 @@ pub(super) fn settings(case: &Case<'_>, source: &SourceFacts<'_>) -> Vec<Finding
                 .map(|Omission { what, way_on }| {
                     about(format!("queue {name:?} would lack {what}"))
                         .way_on(way_on)
-                        .refuses(Step::MoveGroup, Flag::Ignore)
-                        .when(!is_abandoned, |one| {
-                            one.refuses(Step::Promote, Flag::Ignore)
-                        })
+                        .refuses(Step::MoveGroup)
+                        .when(!is_abandoned, |one| one.refuses(Step::Promote))
                 }),
         );
     }

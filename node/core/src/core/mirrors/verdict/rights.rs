@@ -1,6 +1,6 @@
 //! The rules about rights, and about what else a standby follows or fails to: schemas, queue settings and deletions.
 
-use super::{Ask, Case, Effect, Finding, Flag, Here, Step, Subject};
+use super::{Ask, Case, Code, Effect, Finding, Here, Step, Subject};
 use crate::{
     access::{
         Resource, Right,
@@ -33,16 +33,16 @@ pub(super) fn findings(case: &Case<'_>, here: &Here) -> Vec<Finding> {
             findings.extend(fences(case, following));
             findings
                 .extend(unwritable(case).filter(|_| following.spec.users && here.requires_login));
-            findings.extend(not_followed(case, following));
+            findings.extend(not_followed(case));
         }
         // That is no news in the status of a link that was never meant to follow them.
         None if matches!(case.ask, Ask::Status) => {}
-        None => findings.extend(not_followed(case, &Following::default())),
+        None => findings.extend(not_followed(case)),
     }
     findings
 }
 
-fn about_rights(case: &Case<'_>, code: &str, effect: Effect, text: String) -> Finding {
+fn about_rights(case: &Case<'_>, code: Code, effect: Effect, text: String) -> Finding {
     Finding::new(code, (Subject::Right, case.link), effect, text)
 }
 
@@ -59,23 +59,26 @@ fn deleted_topics(case: &Case<'_>) -> impl Iterator<Item = Finding> {
         .filter(|(_, mirror)| mirror.halt.as_ref().is_some_and(is_gone));
     gone.map(|(name, _)| {
         let text = format!("topic {name:?} is gone from the source, and a failover brings it back");
-        Finding::new("deleted", (Subject::Topic, name), Effect::Exposes, text).way_on(format!(
+        Finding::new(Code::Deleted, (Subject::Topic, name), Effect::Exposes, text).way_on(format!(
             "if it was meant to go, run `{}` here; if it is only hidden from the link's user, allow that and run `imprint mirror resume`",
             suggest("topic delete").arg(name)
         ))
     })
 }
 
-fn not_followed(case: &Case<'_>, following: &Following) -> Vec<Finding> {
+/// A promotion brings the settings of queues itself.
+fn not_followed(case: &Case<'_>) -> Vec<Finding> {
     let finding = |what| {
         about_rights(
             case,
-            "not-followed",
+            Code::NotFollowed,
             Effect::LeavesBehind,
             format!("not followed: {what}"),
         )
     };
-    following.not_followed().into_iter().map(finding).collect()
+    let mut all = case.state.not_followed(case.link);
+    all.retain(|what| what != Following::QUEUE_SETTINGS || !matches!(case.ask, Ask::Promote(_)));
+    all.into_iter().map(finding).collect()
 }
 
 /// A promotion syncs once more itself.
@@ -94,7 +97,7 @@ fn outdated(case: &Case<'_>, following: &Following, here: &Here) -> Option<Findi
     };
     let text = format!("{since}, so users may have rights here that the source has taken away");
     Some(
-        about_rights(case, "outdated-rights", Effect::Exposes, text)
+        about_rights(case, Code::OutdatedRights, Effect::Exposes, text)
             .way_on("repeat its recent revocations and denials here"),
     )
 }
@@ -122,7 +125,7 @@ fn fences(case: &Case<'_>, following: &Following) -> Vec<Finding> {
             operation_name(first.operation).to_lowercase(),
             bindings::resource_name(first.to_wire().resource()).to_lowercase()
         );
-        about_rights(case, "fenced", Effect::Blocks, text).way_on(format!(
+        about_rights(case, Code::Fenced, Effect::Blocks, text).way_on(format!(
             "if it only fences the source, lift it once the link's last mirror is promoted: `imprint acl unbind {flags} --principal PRINCIPAL --name NAME`. Without the last two flags, that also lifts denials that are meant to stay"
         ))
     };
@@ -162,7 +165,7 @@ fn unwritable(case: &Case<'_>) -> Option<Finding> {
         and_more(topics.len())
     );
     Some(
-        about_rights(case, "unwritable", Effect::Blocks, text)
+        about_rights(case, Code::Unwritable, Effect::Blocks, text)
             .in_topic(first)
             .way_on("give its producers that right here with `imprint acl grant`"),
     )
@@ -205,13 +208,13 @@ impl Mirrors {
                 "the link's user may not describe topic {name:?} at the source, so a group's offsets there are unknown"
             );
             Finding::new(
-                "hidden-offsets",
+                Code::HiddenOffsets,
                 (Subject::Topic, name),
                 Effect::Unknown,
                 text,
             )
             .way_on("allow that, or pass --ignore hidden-offsets for a group that has no copied position in it")
-            .refuses(Step::MoveGroup, Flag::Ignore)
+            .refuses(Step::MoveGroup)
         };
         Ok(hidden.iter().map(finding).collect())
     }

@@ -1,11 +1,11 @@
 //! A verdict: its order and size, who sees what, and what it means for a step.
 
-use super::{Step, Subject};
+use super::{Code, Step, Subject};
 use crate::{
     access::{Resource, Right},
     controller::mirrors::refused,
     failure::Failure,
-    support::link_view::{QUEUE_SETTINGS, sentence, stop_of},
+    support::link_view::{sentence, stop_of},
 };
 use imprint_proto::v1;
 use prost::Message;
@@ -50,7 +50,7 @@ impl Verdict {
             if topics
                 .chain([subject])
                 .all(|resource| may(Right::Describe, resource))
-                && (one.code != QUEUE_SETTINGS || may(Right::DescribeConfigs, subject))
+                && (one.code != Code::QueueSettings.name() || may(Right::DescribeConfigs, subject))
             {
                 return true;
             }
@@ -106,12 +106,12 @@ impl Verdict {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Effect, Finding, Flag};
+    use super::super::{Effect, Finding};
     use super::*;
 
     fn about(topic: &str) -> Finding {
         Finding::new(
-            "halted",
+            Code::Halted,
             (Subject::Topic, topic),
             Effect::Loses,
             format!("{topic} {}", "é".repeat(5000)),
@@ -131,9 +131,9 @@ mod tests {
 
     #[test]
     fn a_refusal_behind_many_warnings_and_waits_fits_into_the_limit() {
-        let others = (0..1000)
-            .map(|at| about("t").when(at % 2 == 0, |one| one.delays(Step::Promote, Flag::None)));
-        let verdict = of(others.chain([about("last").refuses(Step::Promote, Flag::None)]));
+        let others =
+            (0..1000).map(|at| about("t").when(at % 2 == 0, |one| one.delays(Step::Promote)));
+        let verdict = of(others.chain([about("last").refuses(Step::Promote)]));
         assert!(verdict.ruling().unwrap_err().message.starts_with("last"));
         let wire = verdict.to_wire();
         assert!(wire.encoded_len() <= MAX_BYTES + 100);
@@ -149,13 +149,13 @@ mod tests {
     #[test]
     fn what_the_caller_may_not_list_still_refuses_without_its_name() {
         let group = Finding::new(
-            "members",
+            Code::Members,
             (Subject::Group, "g"),
             Effect::Loses,
             "g reads secret".to_owned(),
         );
         let verdict = of([
-            about("secret").refuses(Step::Promote, Flag::None),
+            about("secret").refuses(Step::Promote),
             group.in_topic("secret"),
             about("open"),
         ])

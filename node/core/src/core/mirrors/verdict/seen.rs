@@ -1,35 +1,45 @@
 //! The findings from the last look of a link's task at the source. They live at the controller's leader, and reach the other nodes in
-//! its report.
+//! its report. Each node keeps a copy in memory, since the next leader may be unable to look.
 
 use super::{
-    Ask, Case, Effect, Finding, Here, SOURCE_RULES, SourceFacts, Subject, Verdict,
-    source::{DELETED_HERE, without_mirror},
-    unpromoted,
+    Ask, Case, Code, Effect, Finding, Here, SOURCE_RULES, SourceFacts, Subject, Verdict,
+    source::without_mirror, unpromoted,
 };
 use crate::{
-    core::mirrors::{MirrorReport, Mirrors, groups::CopiedGroup, sync::SkippedTopics},
+    config::keys,
+    controller::ControllerState,
+    core::{
+        CONTROLLER, forwarded,
+        mirrors::{MirrorReport, Mirrors, groups::CopiedGroup, node_context, sync::SkippedTopics},
+        routing::query::questions,
+    },
     retention::format,
 };
 use bytes::Bytes;
 use imprint_mirror::{LogEnd, LogEnds, Survey};
 use imprint_proto::v1;
 use prost::Message;
-use std::time::Duration;
-use tokio::time::Instant;
+use std::{sync::Arc, time::Duration};
+use tokio::time::{Instant, sleep};
 
 /// A broker that is down must not hold up the link's task.
 const LOG_ENDS_TIMEOUT: Duration = Duration::from_secs(1);
+const COPY_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(in crate::core::mirrors) struct Seen {
+    /// The link's first producer id, since a name can be used again.
+    pub link_id: u64,
     at: Instant,
+    /// In a copy, it has the look's age at `at`.
     verdict: v1::SwitchVerdict,
     log_ends: LogEnds,
 }
 
 impl Seen {
     pub fn encode(&self) -> Bytes {
-        let source_age_ms = Some(u64::try_from(self.at.elapsed().as_millis()).unwrap_or(u64::MAX));
+        let since_ms = u64::try_from(self.at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let source_age_ms = Some(since_ms.saturating_add(self.verdict.source_age_ms()));
         v1::SwitchVerdict {
             source_age_ms,
             ..self.verdict.clone()
@@ -87,7 +97,7 @@ pub(super) fn recall(
         one.topics
             .iter()
             .all(|topic| case.names(topic) && !is_promoted(topic))
-            && (one.code != DELETED_HERE
+            && (one.code != Code::DeletedHere.name()
                 || is_recent && deleted.is_some_and(|all| all.contains(&one.name)))
     };
     findings.extend(seen.findings.into_iter().filter(holds).map(Finding));
@@ -107,7 +117,7 @@ pub(super) fn recall(
         }
     };
     findings.push(Finding::new(
-        "source-unseen",
+        Code::SourceUnseen,
         (Subject::Link, case.link),
         Effect::Unknown,
         text,
@@ -116,6 +126,56 @@ pub(super) fn recall(
 }
 
 impl Mirrors {
+    /// Copies the last looks from the controller's leader, for as long as another node leads and there are links.
+    pub(in crate::core::mirrors) async fn copy_last_looks(&self) {
+        let mut states = self.node.controller.clone();
+        let interval: Duration = self.node.settings.get(keys::MIRROR_INTERVAL);
+        loop {
+            let has_links = |state: &Arc<ControllerState>| !state.sections.mirrors.links.is_empty();
+            let Ok(state) = states
+                .wait_for(has_links)
+                .await
+                .map(|state| Arc::clone(&state))
+            else {
+                return;
+            };
+            let is_copied = Box::pin(self.copy_from_leader(&state)).await.is_some();
+            sleep(if is_copied {
+                interval
+            } else {
+                interval.min(COPY_AGAIN_AFTER)
+            })
+            .await;
+        }
+    }
+
+    async fn copy_from_leader(&self, state: &ControllerState) -> Option<()> {
+        let leader = self.node.replica(CONTROLLER)?.leader();
+        let leader = leader.filter(|leader| *leader != self.node.node_id())?;
+        let context = questions(&node_context());
+        let report = self
+            .router
+            .query(leader, forwarded::mirror_report(&()), &context);
+        let report = report.await.ok()?;
+        for (name, notes) in report
+            .links
+            .into_iter()
+            .filter(|(_, notes)| !notes.seen.is_empty())
+        {
+            let verdict = v1::SwitchVerdict::decode(notes.seen).ok();
+            if let Some((link, verdict)) = state.sections.mirrors.links.get(&name).zip(verdict) {
+                let copy = Seen {
+                    link_id: link.first_producer_id,
+                    at: Instant::now(),
+                    verdict,
+                    log_ends: LogEnds::new(),
+                };
+                self.node.mirrors.seen.lock().insert(name, copy);
+            }
+        }
+        Some(())
+    }
+
     /// Judges a survey of the link's task. A round that has not read the groups keeps the findings about them.
     pub(in crate::core::mirrors) async fn observe(
         &self,
@@ -128,6 +188,9 @@ impl Mirrors {
             self.node.controller(),
             MirrorReport::default(),
         );
+        let Some(record) = state.sections.mirrors.links.get(link) else {
+            return;
+        };
         let mirrors = unpromoted(&state, link);
         let log_ends = self
             .log_ends(link, &mirrors, LOG_ENDS_TIMEOUT)
@@ -164,6 +227,7 @@ impl Mirrors {
         all.insert(
             link.to_owned(),
             Seen {
+                link_id: record.first_producer_id,
                 at,
                 verdict,
                 log_ends,

@@ -1,6 +1,6 @@
 //! The source's changes of settings that wait to be accepted. A switch ends that wait, and the topic keeps the settings it has.
 
-use super::{Case, Effect, Finding, Flag, Here, Step, Subject};
+use super::{Case, Code, Effect, Finding, Here, Step, Subject};
 use crate::controller::{
     protection::is_protected,
     settings::{PROTECTED, Settings},
@@ -19,12 +19,12 @@ pub(super) fn pending(case: &Case<'_>, _: &Here) -> Vec<Finding> {
         let changed = format!("the source of mirror {name:?} has changed {changes}, which could delete records");
         Some(match (case.state.awaits_cleanup_policy(&case.state.topics[name]), case.ask.step()) {
             (true, None | Some(Step::Promote)) => {
-                about("pending-policy", format!("the source has changed the cleanup policy of topic {name:?}, with {changes}"))
+                about(Code::PendingPolicy, format!("the source has changed the cleanup policy of topic {name:?}, with {changes}"))
                     .way_on("run `imprint mirror accept`, undo the change there, or delete the topic here and add it again")
-                    .refuses(Step::Promote, Flag::None)
+                    .refuses(Step::Promote)
             }
-            (_, None) => about("pending-setting", changed).way_on("see `imprint mirror accept`"),
-            (_, Some(_)) => about("pending-setting", format!("{changed}, and a switch does not apply that"))
+            (_, None) => about(Code::PendingSetting, changed).way_on("see `imprint mirror accept`"),
+            (_, Some(_)) => about(Code::PendingSetting, format!("{changed}, and a switch does not apply that"))
                 .way_on(format!("`{}` does", alter_command(name, &pending))),
         })
     });
@@ -39,7 +39,7 @@ pub(super) fn unprotected(case: &Case<'_>, _: &Here) -> Vec<Finding> {
     let finding = |(name, _): (&str, _)| {
         let text = format!("topic {name:?} is protected at the source, but not here");
         Finding::new(
-            "unprotected",
+            Code::Unprotected,
             (Subject::Setting, name),
             Effect::LeavesBehind,
             text,

@@ -1,6 +1,6 @@
 //! The rules about the source's topics.
 
-use super::{Case, Effect, Finding, Flag, Step, Subject};
+use super::{Case, Code, Effect, Finding, Step, Subject};
 use crate::{
     controller::mirrors::topics::MirrorName,
     core::mirrors::{
@@ -19,8 +19,6 @@ use imprint_mirror::{LogEnd, LogEnds, Survey};
 use imprint_raft::planted::Bug;
 use std::time::Duration;
 
-pub(super) const DELETED_HERE: &str = "deleted-here";
-pub(super) const HIDDEN_RECORDS: &str = "hidden-records";
 /// A survey waits for leaders, so a log's end that was unknown before it may be told after it.
 const MAX_LOOKS: u32 = 3;
 
@@ -64,7 +62,7 @@ impl Look {
 pub(in crate::core::mirrors) fn unchecked(link: &str, failure: &Failure) -> Finding {
     let text = format!("the source could not be checked: {}", failure.message);
     Finding::new(
-        "source-unseen",
+        Code::SourceUnseen,
         (Subject::Link, link),
         Effect::Unknown,
         text,
@@ -78,7 +76,7 @@ pub(super) fn unmirrored(case: &Case<'_>, source: &SourceFacts<'_>) -> Vec<Findi
     });
     let hidden = (source.survey.hidden_count > Some(source.survey.hidden.len())).then(|| {
         let text = "an ACL at the source hides topics from the link's user, and those that match stay behind";
-        Finding::new("hidden-topics", (Subject::Link, case.link), Effect::Unknown, text.to_owned())
+        Finding::new(Code::HiddenTopics, (Subject::Link, case.link), Effect::Unknown, text.to_owned())
     });
     named
         .filter_map(|topic| without_mirror(case, topic))
@@ -94,7 +92,7 @@ pub(super) fn without_mirror(case: &Case<'_>, topic: &str) -> Option<Finding> {
         let text = format!(
             "topic {topic:?} stays behind at the source, since its mirror was deleted here"
         );
-        return Some(about(DELETED_HERE, text).way_on(format!(
+        return Some(about(Code::DeletedHere, text).way_on(format!(
             "`{}` copies it again",
             suggest("mirror add").arg(case.link).arg(topic)
         )));
@@ -103,15 +101,12 @@ pub(super) fn without_mirror(case: &Case<'_>, topic: &str) -> Option<Finding> {
         _ if link.why_excluded(topic).is_some() => None,
         Some(why) => Some(
             about(
-                "not-copied",
+                Code::NotCopied,
                 format!("topic {topic:?} of the source is not copied: {why}"),
             )
-            .refuses(Step::Promote, Flag::AbandonTopic),
+            .refuses(Step::Promote),
         ),
-        None => Some(
-            about("no-mirror-yet", not_mirrored_yet(topic))
-                .delays(Step::Promote, Flag::AbandonTopic),
-        ),
+        None => Some(about(Code::NoMirrorYet, not_mirrored_yet(topic)).delays(Step::Promote)),
     }
 }
 
@@ -123,20 +118,20 @@ pub(super) fn hidden_records(case: &Case<'_>, source: &SourceFacts<'_>) -> Vec<F
         contains_topic(case.mirrors, name) && !Bug::MirrorTrustsHighWatermark.is_planted()
     });
     let findings = topics.filter_map(|(name, ends)| {
-        let about = |effect, text| Finding::new(HIDDEN_RECORDS, (Subject::Topic, name), effect, text);
+        let about = |effect, text| Finding::new(Code::HiddenRecords, (Subject::Topic, name), effect, text);
         let mut logs = source.survey.topics.get(name)?.logs.iter().enumerate();
         logs.find_map(|(index, log)| {
             let shown = log.as_ref()?.end;
             let Some(LogEnd { offset, replicas, in_sync }) = ends.get(index).copied().flatten() else {
                 let text = format!("the source has not told where its log of {name}/{index} ends, so it may hold records that it does not show");
-                return Some(about(Effect::Unknown, text).way_on("try again").refuses(Step::Promote, Flag::Ignore));
+                return Some(about(Effect::Unknown, text).way_on("try again").refuses(Step::Promote));
             };
             let count = offset.checked_sub(shown).filter(|count| *count > 0)?;
             let text = format!(
                 "the source holds {count} record(s) of {name}/{index} from offset {shown} that it does not show yet, with {in_sync} of {replicas} replicas in sync"
             );
             let finding = about(Effect::Loses, text).way_on("bring its replicas back, or lower min.insync.replicas there");
-            Some(finding.delays(Step::Promote, Flag::Ignore).in_health())
+            Some(finding.delays(Step::Promote).in_health())
         })
     });
     findings.collect()
@@ -203,7 +198,7 @@ impl Mirrors {
                 ),
             };
             findings.push(Finding::new(
-                "configs",
+                Code::Configs,
                 (Subject::Setting, name),
                 effect,
                 text,
@@ -214,7 +209,7 @@ impl Mirrors {
             let text = format!("{topic}/{index} is still written at the source");
             findings.push(
                 Finding::new(
-                    "still-written",
+                    Code::StillWritten,
                     (Subject::Topic, &topic),
                     Effect::Loses,
                     text,
@@ -224,7 +219,7 @@ impl Mirrors {
         }
         findings
             .into_iter()
-            .map(|one| one.delays(Step::Promote, Flag::None))
+            .map(|one| one.delays(Step::Promote))
             .collect()
     }
 }

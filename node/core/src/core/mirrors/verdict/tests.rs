@@ -87,3 +87,91 @@ fn the_status_names_only_what_stays_hidden_or_unknown_for_two_rounds() {
     assert!(!is_named(Some(Some(90)), Some(150)) && !is_named(None, Some(150)));
     assert!(!is_named(Some(Some(100)), None) && !is_named(Some(None), Some(150)));
 }
+
+/// Whether a step that has this flag, and no other, passes a finding.
+fn passes(finding: &Finding, step: Step, flag: Flag) -> bool {
+    let given = |own: Flag, value: &str| Vec::from_iter((flag == own).then(|| value.to_owned()));
+    let moving = v1::MoveGroupRequest {
+        overwrite: flag == Flag::Overwrite,
+        ignore: given(Flag::Ignore, &finding.0.code),
+        ..Default::default()
+    };
+    let promotion = v1::PromoteMirrorsRequest {
+        abandon_groups: given(Flag::AbandonGroup, "n*"),
+        abandon_topics: given(Flag::AbandonTopic, "n*"),
+        accept_aborted: flag == Flag::AcceptAborted,
+        ignore: moving.ignore.clone(),
+        ..Default::default()
+    };
+    let failover = v1::FailOverMirrorsRequest {
+        force: flag == Flag::Force,
+        ..Default::default()
+    };
+    let ask = match step {
+        Step::MoveGroup => Ask::Move(&moving),
+        Step::Promote => Ask::Promote(&promotion),
+        _ => Ask::Failover(&failover),
+    };
+    let (state, report) = (ControllerState::default(), MirrorReport::default());
+    let case = Case {
+        found: std::slice::from_ref(finding),
+        ..Case::new(ask, &state, ("old", &[]), &report)
+    };
+    judge(&case, &Here::default()).ruling().is_ok()
+}
+
+#[test]
+fn each_code_stops_the_steps_of_its_row_and_yields_only_to_its_flag() {
+    use Flag::{AbandonGroup, AbandonTopic, AcceptAborted, Force, Ignore, Overwrite};
+    let flags = [
+        AbandonGroup,
+        AbandonTopic,
+        AcceptAborted,
+        Force,
+        Ignore,
+        Overwrite,
+    ];
+    for &code in Code::ALL {
+        let warning = Finding::new(code, (Subject::Topic, "name"), Effect::Loses, String::new());
+        let steps = code.stops().iter().map(|(step, _)| *step);
+        let finding = steps.fold(warning.clone(), Finding::refuses);
+        for step in [Step::MoveGroup, Step::Promote, Step::Failover] {
+            let own = code.flag(step);
+            assert_eq!(
+                passes(&finding, step, Flag::None),
+                own.is_none(),
+                "{code:?}"
+            );
+            for flag in flags {
+                let expected = own.is_none_or(|own| own == flag);
+                assert_eq!(
+                    passes(&finding, step, flag),
+                    expected,
+                    "{code:?}, {step:?}, {flag:?}"
+                );
+                assert!(
+                    own.is_none() || !passes(&warning.clone().always_refuses(step), step, flag)
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn the_released_codes_stay() {
+    let released = "aborted-transaction behind configs deleted deleted-here excess fenced \
+        following further-here halted hidden-offsets hidden-records hidden-topics key-order \
+        lag left-out link members members-here no-mirror-yet not-copied \
+        not-followed not-reached offsets-ahead offsets-unknown offsets-wait open-transaction outdated-rights \
+        own-position pending-policy pending-setting queue-settings refused-trim sealed source-unseen \
+        still-written suspect unprotected unwritable used-here";
+    assert!(released.split(' ').all(|name| Code::named(name).is_some()));
+    assert!(Code::ALL.is_sorted_by_key(|code| code.name()));
+    assert_eq!(
+        [Step::MoveGroup, Step::Promote].map(|step| Code::ignorable(step).join(" ")),
+        [
+            "halted hidden-offsets queue-settings suspect",
+            "hidden-records queue-settings"
+        ]
+    );
+}

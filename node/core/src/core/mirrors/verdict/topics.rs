@@ -1,6 +1,6 @@
 //! The rules about the state of the mirrors.
 
-use super::{Ask, Case, Effect, Finding, Flag, Here, Step, Subject};
+use super::{Ask, Case, Code, Effect, Finding, Here, Step, Subject};
 use crate::{
     controller::{mirrors::MirrorRecord, protection},
     core::mirrors::sync::{is_gone, is_recreated},
@@ -40,12 +40,12 @@ pub(super) fn offsets_ahead(case: &Case<'_>, _: &Here) -> Vec<Finding> {
             );
             Some(
                 Finding::new(
-                    "offsets-ahead",
+                    Code::OffsetsAhead,
                     (Subject::Topic, topic),
                     Effect::Loses,
                     text,
                 )
-                .refuses(Step::Failover, Flag::Force),
+                .refuses(Step::Failover),
             )
         });
     doubts.collect()
@@ -59,7 +59,7 @@ pub(super) fn stopped(case: &Case<'_>, _: &Here) -> Vec<Finding> {
         };
         if mirror.sealed_by.is_some() && case.ask.step().is_none() {
             let sealed = about(
-                "sealed",
+                Code::Sealed,
                 Effect::Blocks,
                 format!("mirror {name:?} is sealed"),
             );
@@ -75,11 +75,11 @@ pub(super) fn stopped(case: &Case<'_>, _: &Here) -> Vec<Finding> {
             Effect::Loses
         };
         let halted = about(
-            "halted",
+            Code::Halted,
             effect,
             format!("mirror {name:?} is halted: {}", halt.reason),
         )
-        .refuses(Step::Promote, Flag::None)
+        .refuses(Step::Promote)
         .when(is_recreated(halt), |one| {
             one.way_on("fail it over to keep its records, or delete the topic here and copy it again with `imprint mirror add`")
         })
@@ -88,11 +88,11 @@ pub(super) fn stopped(case: &Case<'_>, _: &Here) -> Vec<Finding> {
         });
         let refuses_move = !Bug::GroupMovesOntoHaltedMirror.is_planted();
         // The source then has no offsets in the log that was copied.
-        let flag = match is_gone(halt) || is_recreated(halt) {
-            true => Flag::None,
-            false => Flag::Ignore,
+        let refuse = match is_gone(halt) || is_recreated(halt) {
+            true => Finding::always_refuses,
+            false => Finding::refuses,
         };
-        findings.push(halted.when(refuses_move, |one| one.refuses(Step::MoveGroup, flag)));
+        findings.push(halted.when(refuses_move, |one| refuse(one, Step::MoveGroup)));
     }
     findings
 }
@@ -102,7 +102,7 @@ pub(super) fn suspect(case: &Case<'_>, _: &Here) -> Vec<Finding> {
     let suspect = case.records().filter(|(_, mirror)| mirror.is_suspect);
     let finding = |(name, _)| {
         Finding::new(
-            "suspect",
+            Code::Suspect,
             (Subject::Topic, name),
             Effect::Exposes,
             format!("mirror {name:?} may differ from its source"),
@@ -110,7 +110,7 @@ pub(super) fn suspect(case: &Case<'_>, _: &Here) -> Vec<Finding> {
         .way_on("run `imprint mirror verify`")
         .in_health()
         .when(!Bug::GroupMovesOntoHaltedMirror.is_planted(), |one| {
-            one.refuses(Step::MoveGroup, Flag::Ignore)
+            one.refuses(Step::MoveGroup)
         })
     };
     suspect.map(finding).collect()
@@ -127,7 +127,7 @@ pub(super) fn refused_trim(case: &Case<'_>, _: &Here) -> Vec<Finding> {
         let refusal = protection::check(topic, "its source's trims").err()?;
         let text = format!("{}, and deletes the trimmed records", refusal.problem);
         let finding = Finding::new(
-            "refused-trim",
+            Code::RefusedTrim,
             (Subject::Topic, name),
             Effect::Exposes,
             text,
@@ -181,10 +181,10 @@ pub(super) fn behind(case: &Case<'_>, here: &Here) -> Vec<Finding> {
                 )
             }
         };
-        let finding = Finding::new("behind", (Subject::Topic, name), Effect::Loses, text);
+        let finding = Finding::new(Code::Behind, (Subject::Topic, name), Effect::Loses, text);
         findings.push(
             finding
-                .delays(Step::Promote, Flag::None)
+                .delays(Step::Promote)
                 .when(*is_late, Finding::in_health),
         );
     }
@@ -192,8 +192,8 @@ pub(super) fn behind(case: &Case<'_>, here: &Here) -> Vec<Finding> {
         let text =
             format!("{lag} record(s) are on their way from the source, which a failover loses");
         findings.push(
-            Finding::new("lag", (Subject::Link, case.link), Effect::Loses, text)
-                .delays(Step::Promote, Flag::None),
+            Finding::new(Code::Lag, (Subject::Link, case.link), Effect::Loses, text)
+                .delays(Step::Promote),
         );
     }
     findings

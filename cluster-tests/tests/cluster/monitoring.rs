@@ -1,5 +1,7 @@
 //! The alert rules and the dashboard in `docs/observe`, against a real Prometheus.
 
+mod quiet;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{Read, Write};
@@ -72,7 +74,7 @@ struct Prometheus {
 
 impl Prometheus {
     /// Runs the secure configuration with the cluster's addresses and certificates, and shorter intervals.
-    async fn start(cluster: &Cluster) -> Self {
+    async fn start(cluster: &Cluster, rules: String) -> Self {
         let dir = cluster.dir().join("prometheus");
         let config = read("observe/prometheus.secure.yml")
             .replace("/tls", &cluster.tls_dir().to_string_lossy())
@@ -83,7 +85,7 @@ impl Prometheus {
         for (name, content) in [
             ("prometheus.yml", config),
             ("targets.yml", json!([{ "targets": targets }]).to_string()),
-            ("alerts.yml", read("observe/alerts.yml")),
+            ("alerts.yml", rules),
         ] {
             fs::write(dir.join(name), content).expect(name);
         }
@@ -124,12 +126,16 @@ impl Prometheus {
         body["data"].take()
     }
 
+    fn query(&self, query: &str) -> Value {
+        let encoded: Vec<_> = query.bytes().map(|byte| format!("%{byte:02x}")).collect();
+        self.get(&format!("query?query={}", encoded.concat()))["result"].take()
+    }
+
     /// Waits until a query has results, and returns their label names.
     async fn labels_of(&self, query: &str) -> BTreeSet<String> {
-        let encoded: Vec<_> = query.bytes().map(|byte| format!("%{byte:02x}")).collect();
-        let (path, mut result) = (format!("query?query={}", encoded.concat()), Value::Null);
+        let mut result = Value::Null;
         eventually!(query, {
-            result = self.get(&path)["result"].take();
+            result = self.query(query);
             items(&result).any(|series| series["value"][1] != "NaN")
         })
         .await;
@@ -269,7 +275,7 @@ async fn the_rules_and_the_dashboard_work_on_a_real_scrape() {
     let mut cluster = Cluster::start_tls(&[("IMPRINT_AUTH_REQUIRED", "true")]).await;
     cluster.wait_version(3).await;
     cluster.issue(&["--client", "prometheus"]);
-    let prometheus = Prometheus::start(&cluster).await;
+    let prometheus = Prometheus::start(&cluster, read("observe/alerts.yml")).await;
     // Errors and refusals have no series before the first one.
     prometheus.wait_alerts(&["ClusterDown"]).await;
     assert!(

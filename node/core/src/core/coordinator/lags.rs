@@ -108,6 +108,8 @@ async fn lags_at(service: &Coordinator, position: Position, groups: Vec<Arc<str>
     let Some((messages, age_ms)) = found.lag_messages.zip(found.lag_ms) else {
         return Vec::new();
     };
+    // A consumer may have begun at the end, or keep its offsets elsewhere.
+    let age_ms = found.next_offset.map_or(0, |_| age_ms);
     let lag = |group| Lag {
         group,
         topic: Arc::clone(&position.topic),

@@ -103,8 +103,11 @@ impl Queues {
         at: At,
         context: &CallContext,
     ) -> Option<(u64, Option<u64>)> {
+        // A queue may deliver aborted messages, which only a confirmed answer does not pass over.
+        let confirm =
+            matches!(at, At::Offset(_)) && TopicSettings::of(&found.topic.settings).transactions;
         let (position, context) = (v1::Position { at: Some(at) }, context.within(ASK_WITHIN));
-        let place = Box::pin(self.router.place_of(found, position, false, &context));
+        let place = Box::pin(self.router.place_of(found, position, confirm, &context));
         let place = tokio::time::timeout_at(context.deadline, place)
             .await
             .ok()?

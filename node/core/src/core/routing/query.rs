@@ -21,7 +21,7 @@ use crate::{
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 use imprint_proto::{
     ids::{GroupId, NodeId},
-    v1,
+    v1::{self, position::At},
 };
 use prost::Message;
 use std::{sync::Arc, time::Duration};
@@ -131,7 +131,8 @@ impl Router {
         self.forward(node, call, Effect::Reads, context)
     }
 
-    /// Resolves a position to an offset at the partition's leader.
+    /// Resolves a position to an offset at the partition's leader. Without `confirm`, an offset's stamp is for a group's lag: it
+    /// passes over what no consumer gets.
     pub(crate) async fn place_of(
         &self,
         found: &Found,
@@ -160,12 +161,12 @@ impl Router {
         self.node
             .check_leads(replica.as_ref(), query.partition_id)?;
         let position = v1::Position::decode(query.position.clone()).map_err(Failure::internal)?;
-        let group = GroupId(query.partition_id);
         if query.confirm {
             confirm_leader(replica.as_ref(), context.deadline).await?;
-            return self.read_place(group, replica.as_ref(), position).await;
+            return self.read_place(None, replica.as_ref(), position).await;
         }
-        self.place_in(group, replica.as_ref(), position).await
+        self.place_in(GroupId(query.partition_id), replica.as_ref(), position)
+            .await
     }
 
     /// Resolves a position in a local replica, which may lag. Background loops ask again and again, so no read joins one that hangs.
@@ -175,26 +176,29 @@ impl Router {
         replica: &dyn Replica,
         position: v1::Position,
     ) -> Result<PlaceState, Failure> {
-        let place = self
-            .node
-            .unless_hanging(group, self.read_place(group, replica, position));
+        let is_lag = matches!(position.at, Some(At::Offset(_) | At::First(_)));
+        let place = self.read_place(is_lag.then_some(group), replica, position);
+        let place = self.node.unless_hanging(group, place);
         place.await.unwrap_or_else(|| {
             let message = format!("{} waits for a disk call", self.node.label(group));
             Err(Failure::new(Reason::NotReady, message))
         })
     }
 
-    /// The stamp is that of the next message that a consumer would get.
+    /// With `lag_in`, the stamp is that of the next message that a consumer would get, which can take reading the log.
     async fn read_place(
         &self,
-        group: GroupId,
+        lag_in: Option<GroupId>,
         replica: &dyn Replica,
         position: v1::Position,
     ) -> Result<PlaceState, Failure> {
         let offset = position::resolve(Some(&position), replica).await?;
         let log = replica.offsets();
         let from = offset.max(log.start);
-        let first = Box::pin(self.unread.first(group, replica, from, log.commit)).await;
+        let first = match lag_in {
+            Some(group) => Box::pin(self.unread.first(group, replica, from)).await,
+            None => from,
+        };
         let stamp_us = match first < log.commit {
             true => replica
                 .stamp_at(first)

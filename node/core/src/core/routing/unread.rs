@@ -1,12 +1,13 @@
 //! Finds the first message at or after an offset that a consumer would get.
 //!
-//! Transaction markers and aborted batches take offsets, and many consumers never commit past those at the end of a log. Their age
-//! is no lag. The batches of an open transaction count, since they may yet be committed.
+//! Transaction markers, aborted batches and compaction's gaps take offsets, and many consumers never commit past those at the end of
+//! a log. Their age is no lag. The batches of an open transaction count, since they may yet be committed.
 
 use crate::backend::{ReadError, Replica};
-use imprint_proto::{batch::StampedBatch, ids::GroupId};
+use imprint_proto::{batch::StampedBatch, compaction::for_each_record, ids::GroupId};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, time::Duration};
+use tokio::time::Instant;
 
 /// A search reads one batch, and then this much at a time.
 const READ_BYTES: u64 = 256 << 10;
@@ -14,7 +15,9 @@ const READ_BYTES: u64 = 256 << 10;
 const MAX_READS: usize = 16;
 /// A report must not wait long for a bucket.
 const READ_WITHIN: Duration = Duration::from_millis(500);
-/// About 3 MB. At this many, all are forgotten.
+/// The pause after a search that came no further, as while the bucket is down.
+const RETRY_AFTER: Duration = Duration::from_secs(30);
+/// About 4 MB. At this many, all are forgotten.
 const MAX_SEARCHES: usize = 1 << 16;
 
 /// By partition id and offset, how far searches have come. A group that stands still asks the same again and again.
@@ -27,27 +30,36 @@ struct Search {
     reached: u64,
     /// They get the batch at `reached`, for certain.
     is_over: bool,
+    failed_at: Option<Instant>,
 }
 
 impl Unread {
-    /// `commit` if there is no such message. A search that fails or is cut short returns an earlier offset.
-    pub async fn first(
-        &self,
-        group: GroupId,
-        replica: &dyn Replica,
-        from: u64,
-        commit: u64,
-    ) -> u64 {
-        if from >= commit || !replica.has_transactions() {
+    /// The high watermark if there is no such message. A search that fails or is cut short returns an earlier offset.
+    pub async fn first(&self, group: GroupId, replica: &dyn Replica, from: u64) -> u64 {
+        let log = replica.offsets();
+        let has_gaps = replica.stored_records() < log.commit.saturating_sub(log.start);
+        if from >= log.commit || !(has_gaps || replica.has_transactions()) {
             return from;
         }
         let known = self.0.lock().get(&(group.0, from)).copied();
         let mut search = known.unwrap_or(Search {
             reached: from,
             is_over: false,
+            failed_at: None,
         });
+        if search
+            .failed_at
+            .is_some_and(|at| at.elapsed() < RETRY_AFTER)
+        {
+            return search.reached;
+        }
+        // Compaction may have removed the message since.
+        search.is_over &= !has_gaps;
+        let before = search.reached;
+        let advance = search.advance(replica, log.commit, has_gaps);
         // The caller's own read of that offset reports any damage.
-        let _ = tokio::time::timeout(READ_WITHIN, search.advance(replica, commit)).await;
+        let has_ended = matches!(tokio::time::timeout(READ_WITHIN, advance).await, Ok(Ok(())));
+        search.failed_at = (!has_ended && search.reached == before).then(Instant::now);
         let mut searches = self.0.lock();
         if searches.len() >= MAX_SEARCHES {
             searches.clear();
@@ -58,7 +70,12 @@ impl Unread {
 }
 
 impl Search {
-    async fn advance(&mut self, replica: &dyn Replica, commit: u64) -> Result<(), ReadError> {
+    async fn advance(
+        &mut self,
+        replica: &dyn Replica,
+        commit: u64,
+        has_gaps: bool,
+    ) -> Result<(), ReadError> {
         let stable = replica.stable_offset(commit).unwrap_or(0);
         for round in 0..MAX_READS {
             if self.is_over || self.reached >= commit {
@@ -83,10 +100,12 @@ impl Search {
                             && (one.first_offset..one.marker_offset).contains(&batch.base_offset())
                     })
             };
-            let mut batches = read.batches.iter();
-            if let Some(batch) =
-                batches.find(|batch| batch.marker().is_none() && !is_aborted(batch))
-            {
+            let is_unread = |batch: &&StampedBatch| {
+                batch.marker().is_none()
+                    && !is_aborted(batch)
+                    && (!has_gaps || has_record_from(batch, self.reached))
+            };
+            if let Some(batch) = read.batches.iter().find(is_unread) {
                 self.reached = self.reached.max(batch.base_offset());
                 self.is_over = !batch.is_transactional() || batch.base_offset() < stable;
                 break;
@@ -95,4 +114,10 @@ impl Search {
         }
         Ok(())
     }
+}
+
+/// True also if the batch cannot be unpacked.
+fn has_record_from(batch: &StampedBatch, offset: u64) -> bool {
+    let mut has_one = false;
+    for_each_record(batch, |record| has_one |= record.offset >= offset).is_err() || has_one
 }

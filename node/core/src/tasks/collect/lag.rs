@@ -14,7 +14,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
     let help = "Consumer group lag in messages; counted from the log start offset where no offset is committed";
     let messages = lags().map(|lag| (labels(lag), number(lag.messages)));
     gauges(encoder, "group_lag_messages", help, messages)?;
-    let help = "Age of the oldest message that a consumer group has not read; 0 if there is none";
+    let help = "Age of the oldest message that a consumer group has not read; 0 if there is none, or no offset is committed";
     let seconds = lags().map(|lag| (labels(lag), lag.age_ms as f64 / 1000.0));
     gauges(encoder, "group_lag_seconds", help, seconds)?;
     encode_memberships(encoder, core)

@@ -38,7 +38,7 @@ const MAX_REPEATABLE: usize = 1000;
 const OK: &str = "OK";
 const OUTCOME_UNKNOWN: &str = "OUTCOME_UNKNOWN";
 const PARTLY_FAILED: &str = "PARTLY_FAILED";
-/// The most series of actions that are remembered, and so logged, in one window.
+/// The most series of actions that are remembered in one window. The others are logged at the rate of refusals.
 const MAX_SERIES: usize = 10_000;
 
 pub(super) struct AuditLog {
@@ -89,11 +89,12 @@ struct Series {
     /// By the hash of a series, when its last action was.
     last: BTreeMap<u64, Instant>,
     next_sweep: Option<Instant>,
+    beyond: Lines,
 }
 
 impl Series {
-    /// Whether the action begins a series, since the window before it had none.
-    fn begins(&mut self, action: impl Hash, now: Instant) -> bool {
+    /// If the action may begin a series, since the window before it had none: how many were suppressed before it.
+    fn begins(&mut self, action: impl Hash, now: Instant) -> Option<u64> {
         let is_recent = |last: &Instant| now < *last + REPEAT_WINDOW;
         if self.next_sweep.is_none_or(|due| due <= now) {
             self.next_sweep = Some(now + REPEAT_WINDOW);
@@ -102,11 +103,14 @@ impl Series {
         let mut hash = Xxh3::new();
         action.hash(&mut hash);
         let key = hash.finish();
-        (self.last.len() < MAX_SERIES || self.last.contains_key(&key))
-            && !self
-                .last
-                .insert(key, now)
-                .is_some_and(|last| is_recent(&last))
+        if self.last.len() >= MAX_SERIES && !self.last.contains_key(&key) {
+            return self.beyond.take(now);
+        }
+        let goes_on = self
+            .last
+            .insert(key, now)
+            .is_some_and(|last| is_recent(&last));
+        (!goes_on).then(|| std::mem::take(&mut self.beyond.suppressed))
     }
 }
 
@@ -202,8 +206,8 @@ impl Access {
         let outcome = outcome_of(reasons);
         let action = (principal.address(), subject, &outcome);
         let begins = self.audit.series.lock().begins(action, Instant::now());
-        if begins {
-            write(self.audit.node, principal, &outcome, &detail(), 0);
+        if let Some(suppressed) = begins {
+            write(self.audit.node, principal, &outcome, &detail(), suppressed);
         }
     }
 
@@ -246,7 +250,8 @@ impl Action {
     }
 
     /// For a request whose parts fail by themselves. Takes each part's reason, which is empty for a success.
-    pub(crate) fn ended_in_parts<'a>(self, reasons: impl IntoIterator<Item = &'a str>) {
+    #[doc(hidden)]
+    pub fn ended_in_parts<'a>(self, reasons: impl IntoIterator<Item = &'a str>) {
         if let Some(mut pending) = self.0 {
             pending.outcome = outcome_of(reasons);
         }
@@ -321,6 +326,14 @@ fn write(node: NodeId, principal: &Principal, outcome: &str, detail: &str, suppr
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_series_beyond_the_limit_is_still_logged() {
+        let (mut series, now) = (Series::default(), Instant::now());
+        assert!((0..MAX_SERIES).all(|action| series.begins(action, now) == Some(0)));
+        assert_eq!(series.begins(0_usize, now), None);
+        assert_eq!(series.begins("reset", now), Some(0));
+    }
 
     #[tokio::test]
     async fn a_window_logs_each_action_once_and_counts_the_others() {

@@ -317,6 +317,19 @@ impl UserAdmin {
         Ok(())
     }
 
+    /// Whether [`UserAdmin::change_users`] would succeed for a caller who has its right.
+    #[doc(hidden)]
+    pub async fn validate_change(
+        &self,
+        change: impl Mutation,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        self.control
+            .mutate_or_preview(change, true, context)
+            .await
+            .map(drop)
+    }
+
     /// Clients do not retry refusals, so a grant should hold on every live node when its call returns.
     async fn wait_applied_everywhere(&self, context: &CallContext) {
         let Some(local) = self.node.replica(CONTROLLER) else {

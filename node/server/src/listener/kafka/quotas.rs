@@ -128,19 +128,16 @@ pub(super) async fn alter(
     let checked = Vec::from_iter(checked);
     let changes = Vec::from_iter(checked.iter().flatten().cloned());
     let actions = changes.iter().map(|change| format!("{change:?}")).collect();
-    let (context, mut stored) = (call.context(), Ok(()));
-    if !request.validate_only && !changes.is_empty() {
-        stored = call
-            .core
-            .users
-            .change_users(
-                Right::AlterConfigs,
-                ChangeQuotas { changes },
-                actions,
-                &context,
-            )
-            .await;
-    }
+    let (context, users, change) = (call.context(), &call.core.users, ChangeQuotas { changes });
+    let stored = match request.validate_only {
+        _ if change.changes.is_empty() => Ok(()),
+        true => Box::pin(users.validate_change(change, &context)).await,
+        false => {
+            users
+                .change_users(Right::AlterConfigs, change, actions, &context)
+                .await
+        }
+    };
     let entries = request
         .entries
         .into_iter()

@@ -390,7 +390,13 @@ pub(crate) async fn delete_offsets(
         let action = audit(call, format!("{delete:?}"))?;
         let delete = ClassicCommand::DeleteOffsets(delete);
         let results = coordinator.propose_each(group, delete, &context).await;
-        action.ended(results.as_ref().err());
+        match &results {
+            Ok(parts) => {
+                let failures = parts.iter().map(|part| part.as_ref().err());
+                action.ended_in_parts(failures.map(|one| one.map_or("", Failure::reason_name)));
+            }
+            Err(failure) => action.ended(Some(failure)),
+        }
         results
     };
     let results = match results.await {

@@ -314,6 +314,9 @@ export interface Reset {
   partition: number;
   from: string | null;
   to: string;
+  /** Of a queue, which finishes messages out of order. */
+  replayed: string | null;
+  skipped: string | null;
   /** Where a time lies by each clock, if that is known. */
   by_server_time: string | null;
   by_record_time: string | null;

@@ -109,9 +109,11 @@ function changes(topic, results) {
 }
 
 /** @param {Reset} reset */
-function effect({ from, to }) {
+function effect({ from, to, replayed, skipped }) {
   if (from === null) return UNKNOWN;
   const ahead = BigInt(to) - BigInt(from);
-  if (ahead === 0n) return "No change";
-  return ahead > 0n ? `Skips ${plural(ahead, "message")}` : `Repeats ${plural(-ahead, "message")}`;
+  const [repeats, skips] = [BigInt(replayed ?? -ahead), BigInt(skipped ?? ahead)];
+  if (repeats > 0n && skips > 0n) return `Repeats ${plural(repeats, "message")}, skips ${plural(skips, "message")}`;
+  if (repeats > 0n) return `Repeats ${plural(repeats, "message")}`;
+  return skips > 0n ? `Skips ${plural(skips, "message")}` : "No change";
 }

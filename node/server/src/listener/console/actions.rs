@@ -147,6 +147,8 @@ pub(super) async fn reset_group(
             "partition": one.partition,
             "from": one.previous_offset.map(|offset| offset.to_string()),
             "to": one.next_offset.to_string(),
+            "replayed": one.replayed.map(|count| count.to_string()),
+            "skipped": one.skipped.map(|count| count.to_string()),
             "by_server_time": one.server_time_offset.map(|offset| offset.to_string()),
             "by_record_time": one.record_time_offset.map(|offset| offset.to_string()),
             "problem": one.error,

@@ -162,6 +162,10 @@ impl<'a> Handler<'a> {
             ("IMPRINT_KEY", key),
             ("IMPRINT_DEAD_TOPIC", origin(message, "topic")),
             ("IMPRINT_DEAD_PARTITION", origin(message, "partition")),
+            (
+                "IMPRINT_PARTIAL",
+                Some(if is_partial(message) { "1" } else { "" }),
+            ),
         ];
         let texts = texts
             .iter()
@@ -199,6 +203,16 @@ fn origin<'a>(message: &'a Received, part: &str) -> Option<&'a str> {
     let origins = message.headers().filter(|(key, _)| is_origin(key));
     // Releases before 0.1.5 kept a header of the other family, and added their own after it.
     as_text(origins.last().map(|(_, value)| value))
+}
+
+/// Whether a command that copies its stdin and `IMPRINT_KEY` would write another message than the original.
+fn is_partial(message: &Received) -> bool {
+    let has_origin = |part| origin(message, part) != Some("");
+    let lacks_copy = has_origin("topic") && message.payload.is_empty() && message.key().is_none();
+    let has_odd_key = message
+        .key()
+        .is_some_and(|key| as_text(Some(key)).is_none_or(str::is_empty));
+    has_odd_key || message.is_tombstone() || lacks_copy || has_origin("cut")
 }
 
 /// What an environment variable can hold: it ends at the first zero byte, and programs expect text. What is missing is empty.

@@ -21,7 +21,6 @@ pub enum ConnectError {
     },
 }
 
-/// Parses a list whose items may themselves be comma-separated lists. Empty items are skipped.
 fn bracket_hint(address: &str) -> &'static str {
     let authority = address.rsplit("//").next().unwrap_or(address);
     match authority.matches(':').count() > 1 && !authority.contains('[') {
@@ -30,6 +29,7 @@ fn bracket_hint(address: &str) -> &'static str {
     }
 }
 
+/// Parses a list whose items may themselves be comma-separated lists. Empty items are skipped.
 pub(crate) fn parse_list<S: AsRef<str>>(given: &[S]) -> Result<Vec<Arc<str>>, ConnectError> {
     parse_with(given, &["http", "grpc"])
 }

@@ -15,7 +15,10 @@ use imprint_client::{
     Guarantee, NewMessage, Outcome, Partitioner, ProduceError, Producer, ProducerOptions,
     TransactionOptions, UserHeader,
 };
-use imprint_node_state::{schema_codecs::Part, support::units::format_size};
+use imprint_node_state::{
+    schema_codecs::Part,
+    support::{text_file, units::format_size},
+};
 use imprint_raft::causes::with_causes;
 use indicatif::ProgressBar;
 use serde_json::json;
@@ -184,7 +187,7 @@ async fn send_and_flush(
     check_partition(producer, args)?;
     check_key(producer, args)?;
     let limit = usize::try_from(producer.limits().max_batch_bytes).unwrap_or(usize::MAX);
-    let input = read_ahead(args.file.as_deref())?;
+    let input = read_ahead(args.file.as_deref(), args.input)?;
     sent.begun = Some(Instant::now());
     let mut splitter = Splitter::new(
         &args.delimiter.0,
@@ -426,13 +429,23 @@ fn input_error(args: &ProduceArgs, error: io::Error) -> CliError {
 }
 
 /// Starts the reading thread. It ends with the input, an error, or when nobody takes its chunks.
-fn read_ahead(file: Option<&Path>) -> Result<mpsc::Receiver<io::Result<Vec<u8>>>, CliError> {
+fn read_ahead(
+    file: Option<&Path>,
+    format: InputFormat,
+) -> Result<mpsc::Receiver<io::Result<Vec<u8>>>, CliError> {
     let mut source: Box<dyn Read + Send> = match file {
         None => Box::new(io::stdin()),
         Some(path) => Box::new(File::open(path).map_err(|error| CliError::file(path, error))?),
     };
     let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
     std::thread::spawn(move || {
+        // Lines are bytes, whereas JSON is text.
+        if format == InputFormat::Json {
+            source = match text_file::stream(io::BufReader::new(source)) {
+                Ok(text) => text,
+                Err(error) => return drop(sender.blocking_send(Err(error))),
+            };
+        }
         loop {
             let chunk = match read_chunk(&mut source) {
                 Ok(chunk) if chunk.is_empty() => return,

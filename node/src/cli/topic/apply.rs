@@ -216,7 +216,10 @@ async fn apply(
         let objection = match &step {
             Step::Set(set) => objection_to_settings(context, wanted, set).await?,
             Step::Grow(total) if !args.move_keys => {
-                objection_to_growth(context, wanted, *total).await?
+                match objection_to_growth(context, wanted, *total).await? {
+                    None => objection_to_growth_first(context, wanted, found).await?,
+                    objection => objection,
+                }
             }
             _ => None,
         };
@@ -303,6 +306,31 @@ async fn objection_to_growth(
             suggest("topic add-partitions")
                 .arg(&wanted.name)
                 .flag("--total", total)
+        )
+    }))
+}
+
+/// Growth cannot be undone, so it does not go ahead of a change to compaction that is withheld.
+async fn objection_to_growth_first(
+    context: &Context,
+    wanted: &Wanted,
+    found: Option<&v1::Topic>,
+) -> Result<Option<String>, CliError> {
+    let begins_compaction = |set: &Settings| {
+        set.get(CLEANUP_POLICY.name)
+            .is_some_and(|policy| policy.contains("compact"))
+    };
+    let mut sets = found
+        .into_iter()
+        .flat_map(|topic| changed_settings(wanted, topic));
+    let Some(set) = sets.find(begins_compaction) else {
+        return Ok(None);
+    };
+    Ok(objection_to_settings(context, wanted, &set).await?.map(|_| {
+        format!(
+            "{} is to be compacted, and added partitions move its keys, so compaction would keep their old values: list its present \
+             partitions, or pass --move-keys",
+            wanted.name
         )
     }))
 }

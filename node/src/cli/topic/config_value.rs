@@ -20,7 +20,15 @@ pub(super) fn setting(name: String, value: &Value, max_batch_bytes: u64) -> (Str
     // The limit of a batch is not in its row, but in the node's settings.
     let is_allowed = row.kind.canonical(&text).is_ok() && row.name != MAX_BATCH_BYTES.name;
     match kafkas.filter(|_| !is_allowed) {
-        Some(kafkas) => (name, row.nearest_to_kafka(&kafkas, max_batch_bytes)),
+        Some(kafkas) => {
+            let nearest = row.nearest_to_kafka(&kafkas, max_batch_bytes);
+            if nearest != kafkas && nearest.parse::<u64>().is_ok() {
+                super::warn(&[format!(
+                    "{name}={kafkas} becomes {nearest}, the nearest value that this cluster allows"
+                )]);
+            }
+            (name, nearest)
+        }
         None => (name, text),
     }
 }

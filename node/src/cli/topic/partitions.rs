@@ -30,7 +30,8 @@ pub async fn run(context: &Context, args: AddPartitionsArgs) -> Result<(), CliEr
         .admin()
         .add_partitions(&name, total, dry_run)
         .await?;
-    super::warn(&reply.warnings);
+    let warnings = reply.warnings;
+    super::warn(&warnings);
     let (before, partitions) = (
         reply.previous_total,
         reply.topic.unwrap_or_default().partitions,
@@ -42,7 +43,7 @@ pub async fn run(context: &Context, args: AddPartitionsArgs) -> Result<(), CliEr
         added.push(json!({ "partition": partition.index, "nodes": nodes }));
     }
     let total = partitions.len();
-    let value = json!({ "name": name, "total": total, "added": added, "dry_run": dry_run });
+    let value = json!({ "name": name, "total": total, "added": added, "dry_run": dry_run, "warnings": warnings });
     output::document(context.format, &value, || {
         let verb = if dry_run { "would grow" } else { "grew" };
         format!(

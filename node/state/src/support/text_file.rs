@@ -39,19 +39,25 @@ pub fn json<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     })
 }
 
-/// The lines that are not blank, each with its number, in the encodings of [`decode`]. Only UTF-16 is read whole.
-pub fn lines(
-    mut source: impl BufRead + Send + 'static,
-) -> io::Result<impl Iterator<Item = (u64, io::Result<String>)> + Send> {
-    let source: Box<dyn BufRead + Send> = match source.fill_buf()? {
+/// A stream in the encodings of [`decode`], as UTF-8 without a byte order mark. Only UTF-16 is read whole.
+pub fn stream(mut source: impl BufRead + Send + 'static) -> io::Result<Box<dyn BufRead + Send>> {
+    match source.fill_buf()? {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
             let mut bytes = Vec::new();
             source.read_to_end(&mut bytes)?;
-            Box::new(io::Cursor::new(decode(&bytes)?))
+            return Ok(Box::new(io::Cursor::new(decode(&bytes)?)));
         }
-        _ => Box::new(source),
-    };
-    let lines = source.split(b'\n').map(|line| decode(&line?));
+        [0xef, 0xbb, 0xbf, ..] => source.consume(3),
+        _ => {}
+    }
+    Ok(Box::new(source))
+}
+
+/// The lines of a [`stream`] that are not blank, each with its number.
+pub fn lines(
+    source: impl BufRead + Send + 'static,
+) -> io::Result<impl Iterator<Item = (u64, io::Result<String>)> + Send> {
+    let lines = stream(source)?.split(b'\n').map(|line| decode(&line?));
     Ok((1..)
         .zip(lines)
         .filter(|(_, line)| !line.as_ref().is_ok_and(|line| line.trim().is_empty())))

@@ -158,6 +158,13 @@ fn growth_that_moves_keys_is_named_and_needs_a_flag() {
         let add = format!("topic add-partitions {topic} --total 3");
         assert_reports(&live.run(&add, ""), 0, says);
     }
+    let both =
+        json!([{ "name": "plain", "partitions": 2, "config": { "cleanup.policy": "compact" } }]);
+    assert_reports(
+        &live.run("topic apply -", &both.to_string()),
+        1,
+        "plain is to be compacted",
+    );
     for topic in ["empty", "plain"] {
         let output = live.run("topic apply -", &grown(topic));
         assert_eq!((status(&output), stderr(&output)), (0, String::new()));
@@ -233,6 +240,11 @@ fn kafkas_and_helms_values_are_translated() {
         "max.message.bytes": 2147483647, "min.cleanable.dirty.ratio": 1.0}}]"#;
     assert_eq!(live.pipe("topic apply -", file), "topic a: created\n");
     assert_eq!(live.pipe("topic apply -", file), "topic a: up to date\n");
+    assert_reports(
+        &live.run("topic apply -", file),
+        0,
+        "max.message.bytes=2147483647 becomes",
+    );
     let (_, settings) = state(&live);
     for (name, value) in [
         ("max_compaction_lag_ms", "none"),

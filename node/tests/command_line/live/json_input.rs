@@ -94,3 +94,19 @@ fn tombstones_differ_from_empty_payloads_and_survive_a_copy() {
         "null payload",
     );
 }
+
+#[test]
+fn a_file_from_powershell_is_decoded() {
+    let (live, file) = (Live::start(1), tempfile::NamedTempFile::new().unwrap());
+    live.ok("topic create t");
+    let text = "\u{feff}{\"payload\": \"é\"}\r\n";
+    let utf16 = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+    for bytes in [text.into(), utf16] {
+        std::fs::write(&file, bytes).unwrap();
+        live.ok(&format!(
+            "produce t --input json --file {}",
+            file.path().display()
+        ));
+    }
+    assert_eq!(live.ok("consume t -e"), "é\né\n");
+}

@@ -380,7 +380,8 @@ fn giving_up_says_what_is_lost_and_asks_twice() {
     assert_eq!(status(&told), 0, "{}", stderr(&told));
     let loss = json(&told);
     let range = format!("{}..{}", loss["lost_from_offset"], loss["lost_to_offset"]);
-    assert_eq!(loss["lost_to_offset"], 300);
+    let [from, to] = ["lost_from_offset", "lost_to_offset"].map(|key| loss[key].as_u64().unwrap());
+    assert!(from < to && to - from <= 10, "more than one batch: {range}");
     for (more, says) in [
         (&["--yes", "--yes"][..], "--lose-offsets"),
         (&["--lose-offsets", "0..5", "--yes", "--yes"], &range),

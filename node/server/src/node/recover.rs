@@ -135,16 +135,20 @@ impl Recovery {
             log,
             _lock: lock,
         };
+        let mut unreadable = Vec::new();
         for topic in state.topics.values() {
             for index in 0..topic.partitions.len() {
-                let remains = recovery.remains(topic, index).await.map_err(|error| {
-                    io::Error::other(format!(
-                        "{}/{index}: {error}; see `imprint log check`",
-                        topic.name
-                    ))
-                })?;
-                recovery.partitions.push(remains);
+                match recovery.remains(topic, index).await {
+                    Ok(remains) => recovery.partitions.push(remains),
+                    Err(error) => unreadable.push(format!("{}/{index}: {error}", topic.name)),
+                }
             }
+        }
+        if !unreadable.is_empty() {
+            return Err(io::Error::other(format!(
+                "{}; see `imprint log check`, and repair these with `imprint log repair --from` or `--give-up` first",
+                unreadable.join("; ")
+            )));
         }
         recovery.transactions = recovery.find_orphans().await?;
         (recovery.rewinds, recovery.rewind_commands) = recovery.plan_rewinds().await?;

@@ -41,7 +41,8 @@ pub fn run(
         Ok(gaps) => leave_gaps(global, args, dir, &gaps, &name)?,
         Err(why) => {
             let loss = repair::loss(&RealDisk, &dir.place, report, group).map_err(refused)?;
-            truncate(global, args, dir, &loss, &why)?;
+            let text = loss_text(&loss, &name, &why) + consequences(group, keeps_state);
+            truncate(global, args, dir, &loss, text)?;
         }
     }
     match args.dry_run {
@@ -89,9 +90,14 @@ fn leave_gaps(
     name: &str,
 ) -> Result<(), CliError> {
     let lost = Vec::from_iter(gaps.gaps.iter().map(|gap| gap.offsets.clone()));
+    let mut markers = gaps.gaps.iter().flat_map(|gap| &gap.markers);
+    let others = match markers.any(|marker| marker.outcome == MarkerOutcome::Unknown) {
+        true => "all others stay, but some would count as aborted",
+        false => "all others stay",
+    };
     output::document(global.output, &gaps_value(gaps), || {
         format!(
-            "{name}: offsets {} would be lost; all others stay\n{}",
+            "{name}: offsets {} would be lost; {others}\n{}",
             listed(&lost),
             gaps_text(gaps)
         )
@@ -115,10 +121,7 @@ fn outcome(outcome: MarkerOutcome) -> (&'static str, &'static str) {
     match outcome {
         MarkerOutcome::Committed => ("committed", "it stays committed"),
         MarkerOutcome::Aborted => ("aborted", "it stays aborted"),
-        MarkerOutcome::Unknown => (
-            "unknown",
-            "nothing tells its outcome, so it is aborted, and committed readers lose its messages here",
-        ),
+        MarkerOutcome::Unknown => ("unknown", "nothing tells its outcome, so it is aborted"),
         MarkerOutcome::LeftOpen => (
             "open",
             "it stays open; abort it if health reports a stuck last stable offset",
@@ -158,6 +161,20 @@ fn gaps_value(gaps: &Gaps) -> Value {
     })
 }
 
+/// `offsets` reach from the transaction's first one to the gap.
+fn marker_line(producer: u64, offsets: Range<u64>, ended: MarkerOutcome) -> String {
+    let (first, outcome) = (offsets.start, outcome(ended).1);
+    let hidden = match ended {
+        MarkerOutcome::Unknown => format!(
+            ". Committed readers lose all of this producer's messages in offsets {offsets:?}: an earlier gap there may hide the ends of further transactions"
+        ),
+        _ => String::new(),
+    };
+    format!(
+        "    the marker of producer {producer}'s transaction from offset {first} may be among them: {outcome}{hidden}\n"
+    )
+}
+
 fn gaps_text(gaps: &Gaps) -> String {
     let mut text = String::new();
     for gap in &gaps.gaps {
@@ -170,14 +187,8 @@ fn gaps_text(gaps: &Gaps) -> String {
         };
         text += &format!("  {offsets:?}: {about}{batches} batch(es) in {segment}{unneeded}\n");
         for marker in &gap.markers {
-            let (producer, first, outcome) = (
-                marker.producer_id,
-                marker.first_offset,
-                outcome(marker.outcome).1,
-            );
-            text += &format!(
-                "    the marker of producer {producer}'s transaction from offset {first} may be among them: {outcome}\n"
-            );
+            let before_gap = marker.first_offset..offsets.start;
+            text += &marker_line(marker.producer_id, before_gap, marker.outcome);
         }
         if gap.changes_closed_length {
             text += "    the segment's length changes, so a replica that is added before it expires may end its segments elsewhere\n";
@@ -200,9 +211,9 @@ fn truncate(
     args: &RepairArgs,
     dir: &Directory,
     loss: &Loss,
-    why: &str,
+    text: String,
 ) -> Result<(), CliError> {
-    output::document(global.output, &loss_value(loss), || loss_text(loss, why))?;
+    output::document(global.output, &loss_value(loss), || text)?;
     if args.dry_run {
         return Ok(());
     }
@@ -247,10 +258,10 @@ fn loss_value(loss: &Loss) -> Value {
     })
 }
 
-fn loss_text(loss: &Loss, why: &str) -> String {
+fn loss_text(loss: &Loss, name: &str, why: &str) -> String {
     let mut text = format!(
-        "Raft group {}: offsets {}..{} would be lost, Raft entries from index {}\n  The log can't have a gap: {why}\n",
-        loss.group, loss.from_offset, loss.to_offset, loss.from_index
+        "{name}: offsets {}..{} would be lost, Raft entries from index {}\n  The log can't have a gap: {why}\n",
+        loss.from_offset, loss.to_offset, loss.from_index
     );
     if let Some((name, pos)) = loss.cut {
         text.push_str(&format!(
@@ -261,15 +272,42 @@ fn loss_text(loss: &Loss, why: &str) -> String {
     for name in &loss.segments {
         text.push_str(&format!("  {} goes\n", name.file_name()));
     }
-    text.push_str(match loss.group {
-        0 => {
+    text
+}
+
+/// What a truncation does besides losing entries.
+fn consequences(group: u64, keeps_state: Option<bool>) -> &'static str {
+    match (group, keeps_state) {
+        (0, _) => {
             "This is the controller's log. Topics and producers created in the lost range disappear, but their data would \
              reappear in topics created later. Copy out the remaining messages and start a new cluster.\n"
+        }
+        (_, Some(true)) => {
+            "This is an internal topic. The consumer groups, queues, transactions or schemas in this partition go back to their \
+             state before the damage, and later ones disappear. Check them afterwards.\n"
         }
         _ => {
             "Consumer groups keep their committed offsets, so those beyond the new end would skip new messages: reset them \
              with `imprint group seek`.\n"
         }
-    });
-    text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lost_outcome_names_all_the_intact_messages_that_it_hides() {
+        let line = marker_line(22, 11..32, MarkerOutcome::Unknown);
+        assert!(line.contains("lose all of this producer's messages in offsets 11..32"));
+        assert!(!marker_line(22, 11..32, MarkerOutcome::Aborted).contains("lose"));
+    }
+
+    #[test]
+    fn a_truncation_warns_of_what_its_kind_of_log_loses() {
+        assert!(consequences(0, Some(true)).contains("reappear in topics created later"));
+        assert!(consequences(26, Some(true)).contains("later ones disappear"));
+        assert!(consequences(26, Some(false)).contains("group seek"));
+    }
 }

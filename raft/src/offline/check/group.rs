@@ -15,7 +15,7 @@ use crate::statelog::{GroupState, NodeState};
 
 /// What to do about data that is lost here.
 pub(super) const FETCH: &str = "a running node fetches it from another replica; offline, `imprint log repair --from` takes it \
-                                from a copy of another replica's directory";
+                                from a copy of another replica's directory; if none has it, see `--give-up`";
 /// The newest snapshot and the one before.
 const SNAPSHOTS: [&str; 2] = ["snapshot", "snapshot.before"];
 pub(super) const AT_START: &str = "nothing: the next start or a repair does it";

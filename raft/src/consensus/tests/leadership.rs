@@ -209,6 +209,25 @@ async fn leadership_is_not_offered_to_a_replica_that_lags_or_may_not_campaign() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_transfer_of_an_idle_group_to_a_restarted_follower_is_prompt() {
+    for idle in AWAKE_AND_ASLEEP {
+        let mut cluster = Links::new(ms(2), 1000).cluster(3, timing()).await;
+        let replicas = cluster.open_group(5).await;
+        write(&replicas[&1]).await;
+        sleep(idle).await;
+        cluster.stop(2).await;
+        cluster.start_node(2).await;
+        let target = cluster.open_on(2, 5).await;
+        sleep(idle).await;
+        let (term, began) = (replicas[&1].epoch(), Instant::now());
+        assert!(replicas[&1].transfer_leader(NodeId(2)).await);
+        eventually!("the target leads", target.is_leader()).await;
+        assert!(began.elapsed() < ms(100), "{:?}", began.elapsed());
+        assert_eq!(target.epoch(), term + 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_failed_transfer_ends_even_if_only_the_old_leader_can_lead() {
     let links = Links::new(ms(2), 1000);
     let cluster = links.cluster(3, timing()).await;

@@ -283,7 +283,13 @@ impl StateLog {
     /// Lets the journals share syncs through a write-ahead log of this size, which is created when it is first needed. Binaries
     /// before logical version 3 don't replay it. The first call counts; less than 16 KiB leaves it off.
     pub fn share_syncs(&self, wal_bytes: u64, entropy: Arc<dyn Entropy>) {
-        self.wal.enable(wal_bytes, entropy);
+        self.wal.enable(wal_bytes, false, entropy);
+    }
+
+    /// As [`Self::share_syncs`], with a log that grows to at most 16 times this size if many Raft groups write.
+    #[doc(hidden)]
+    pub fn share_syncs_growing(&self, wal_bytes: u64, entropy: Arc<dyn Entropy>) {
+        self.wal.enable(wal_bytes, true, entropy);
     }
 
     /// The size of one copy.

@@ -22,6 +22,10 @@ const GROUPS: u64 = 4;
 const ROOMY: u64 = 256 << 10;
 /// A file is full after a few frames.
 const TIGHT: u64 = 20 << 10;
+/// The first size of a growing file. It holds a write of each of [`MANY`] groups.
+const FIRST_FILE: u64 = 256 << 10;
+/// Enough for a log to grow, and for a replay in two passes.
+const MANY: u64 = 130;
 
 #[derive(Debug, Default)]
 struct Counter(AtomicU64);
@@ -97,6 +101,15 @@ impl Node {
         node
     }
 
+    /// A new node with so many groups, whose log may grow.
+    fn growing(disk: &SimDisk, groups: u64) -> Self {
+        let mut node = Self::open_groups(disk, 0..groups).unwrap();
+        node.state
+            .share_syncs_growing(2 * FIRST_FILE, Arc::new(Counter::default()));
+        node.begin_term(1).unwrap();
+        node
+    }
+
     /// Appends one entry to every journal at the same time; `None` unless all are acknowledged.
     fn append_all(&mut self, entry: impl Fn(u64, u64) -> NewEntry) -> Option<()> {
         let start = |journal: &Arc<Journal>| {
@@ -151,7 +164,8 @@ impl Node {
 
     fn assert_survives(&self, disk: &SimDisk) {
         disk.crash(0, Loss::DropAll);
-        assert_eq!(Self::open(disk).unwrap().acknowledged, self.acknowledged);
+        let found = Self::open_groups(disk, 0..self.acknowledged.len() as u64);
+        assert_eq!(found.unwrap().acknowledged, self.acknowledged);
     }
 }
 
@@ -166,6 +180,14 @@ fn files(disk: &SimDisk, extension: &str) -> Vec<PathBuf> {
 
 fn syncs(disk: &SimDisk) -> [u64; 2] {
     ["wal", "seg"].map(|kind| files(disk, kind).iter().map(|path| disk.syncs(path)).sum())
+}
+
+fn wal_lengths(disk: &SimDisk) -> Vec<u64> {
+    let paths = files(disk, "wal");
+    paths
+        .iter()
+        .map(|path| disk.file_len(path).unwrap())
+        .collect()
 }
 
 fn fail(disk: &SimDisk, failing: Call, extension: &'static str, error: io::ErrorKind) {
@@ -192,6 +214,50 @@ fn concurrent_appends_of_four_groups_take_one_sync() {
     assert_eq!(syncs(&disk), [wal + 10, segments]);
     node.assert_survives(&disk);
     assert!(files(&disk, "wal").is_empty());
+}
+
+#[test]
+fn the_log_grows_only_with_many_groups_and_is_replayed_whole() {
+    for (groups, rounds, size) in [(63, 40, FIRST_FILE), (MANY, 100, 6 * FIRST_FILE)] {
+        let disk = SimDisk::new();
+        let mut node = Node::growing(&disk, groups);
+        node.produce(1, rounds).unwrap();
+        assert_eq!(wal_lengths(&disk), [size; 2]);
+        node.assert_survives(&disk);
+    }
+}
+
+#[test]
+fn an_erasure_zeroes_a_groups_writes_of_all_earlier_rounds_and_little_else() {
+    let disk = SimDisk::new();
+    let mut node = Node::growing(&disk, MANY);
+    node.produce(1, 100).unwrap();
+    // Each truncation begins a shorter round, which leaves the tail of the one before.
+    for rounds in [5, 2] {
+        node.truncate(1, 1).unwrap();
+        node.produce(1, rounds).unwrap();
+    }
+    let mentions = |group| {
+        let name = group_dir(Path::new(""), group)
+            .into_os_string()
+            .into_encoded_bytes();
+        let count = |path: &PathBuf| {
+            let bytes = disk.durable_contents(path).unwrap();
+            bytes
+                .windows(name.len())
+                .filter(|window| *window == name)
+                .count()
+        };
+        files(&disk, "wal").iter().map(count).sum::<usize>()
+    };
+    let other = mentions(MANY / 2);
+    assert!(mentions(MANY - 1) > 7 && other > 7);
+    let deleted = node.journals.pop().unwrap();
+    node.acknowledged.pop();
+    node.wait(deleted.drop_group()).unwrap();
+    assert_eq!(mentions(MANY - 1), 0);
+    assert!(mentions(MANY / 2) > other / 2);
+    node.assert_survives(&disk);
 }
 
 #[test]

@@ -478,6 +478,7 @@ fn spawn_tasks(
         Arc::clone(&storage.state),
         Arc::clone(core),
         settings.get(keys::STORAGE_WAL_BYTES),
+        !settings.is_given(keys::STORAGE_WAL_BYTES),
     ));
     background.spawn(storage::append_to_manifests(
         Arc::clone(&storage.state),

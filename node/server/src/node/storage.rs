@@ -126,14 +126,23 @@ impl Storage {
 }
 
 /// Enables the write-ahead log once no binary without it can start in this directory.
-pub(super) async fn share_syncs(state: Arc<StateLog>, core: Arc<Core>, wal_bytes: u64) {
+pub(super) async fn share_syncs(
+    state: Arc<StateLog>,
+    core: Arc<Core>,
+    wal_bytes: u64,
+    grows: bool,
+) {
     let mut states = core.parts.controller.clone();
     if states
         .wait_for(|state| state.versions.is_on(SHARED_SYNCS))
         .await
         .is_ok()
     {
-        state.share_syncs(wal_bytes, Arc::clone(&core.parts.entropy));
+        let entropy = Arc::clone(&core.parts.entropy);
+        match grows {
+            true => state.share_syncs_growing(wal_bytes, entropy),
+            false => state.share_syncs(wal_bytes, entropy),
+        }
     }
 }
 

@@ -34,6 +34,14 @@ impl Settings {
         (key.read)(self, key.path)
     }
 
+    /// Whether the operator has set the key, if only to its default.
+    #[doc(hidden)]
+    pub fn is_given<T>(&self, key: keys::Typed<T>) -> bool {
+        self.0
+            .get(key.path)
+            .is_some_and(|entry| entry.origin != super::written::Origin::Default)
+    }
+
     pub(super) fn list(&self, key: &str) -> Vec<String> {
         match self.0.get(key).map(|entry| &entry.text) {
             Some(Text::Many(items)) => items.clone(),

@@ -284,6 +284,12 @@ fn every_default_is_valid() {
     let pairs: Vec<_> = with_default.map(|key| (key.path, key.default)).collect();
     let settings = Settings::from_pairs(&pairs).expect("valid");
     assert_eq!(settings.get(keys::STORAGE_WAL_BYTES), 16 << 20);
+    assert!(settings.is_given(keys::STORAGE_WAL_BYTES));
+    assert!(
+        !Settings::from_pairs(&[])
+            .unwrap()
+            .is_given(keys::STORAGE_WAL_BYTES)
+    );
     assert_eq!(settings.get(keys::BALANCE_INTERVAL).as_secs(), 10);
     assert!(settings.get(keys::BALANCE_LEADERS));
     assert_eq!(settings.get(keys::RACK), None);

@@ -1,80 +1,29 @@
-//! One file of the write-ahead log; `docs/on-disk.md` has the format.
+//! One file of the write-ahead log.
 //!
 //! The file is preallocated and reused, so that a sync changes no metadata. A checkpoint gives it a new random salt, which seeds the
 //! checksums: that invalidates the old frames, and no payload in them can pose as a new one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-use bytes::{Buf, BufMut, Bytes};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
-
-use super::UnsyncedWrite;
+use super::frame::{FIRST_FRAME_POS, Frame, MAGIC};
+use super::{UnsyncedWrite, sync_together};
 use crate::disk::{self, DiskFile, Io, OpenMode, is_no_space};
 
-const MAGIC: [u8; 8] = *b"IMwal\0\0\x01";
-/// The header has a block to itself, which appends never rewrite.
-const FIRST_FRAME_POS: u64 = 4096;
 pub(super) const MIN_FILE_BYTES: u64 = 2 * FIRST_FRAME_POS;
-/// The length of a frame's header: its checksum and its body length.
-const FRAME_HEADER_LEN: usize = 12;
+/// An erasure joins writes that are this close, since a device counts operations.
+const MAX_ZEROED_GAP: u64 = 64 << 10;
+/// A growing file is synced after this many bytes, so that other syncs never queue behind more.
+const GROWTH_STEP: u64 = 8 << 20;
 
-/// The writes that share one sync.
-pub(super) struct Frame(Vec<u8>);
-
-impl Frame {
-    pub fn new() -> Self {
-        Self(vec![0; FRAME_HEADER_LEN])
-    }
-
-    pub fn len(&self) -> u64 {
-        self.0.len() as u64
-    }
-
-    /// Adds a write to the frame. Returns `None` if its path is not inside the data directory `data`, or is not UTF-8.
-    pub fn push(&mut self, data: &Path, write: &UnsyncedWrite) -> Option<()> {
-        let path = write.path.strip_prefix(data).ok()?.to_str()?;
-        let length: usize = write.parts.iter().map(Bytes::len).sum();
-        self.0.reserve(8 + 4 + path.len() + 4 + length);
-        self.0.put_u64_le(write.pos);
-        self.0.put_u32_le(path.len() as u32);
-        self.0.put_slice(path.as_bytes());
-        self.0.put_u32_le(length as u32);
-        write.parts.iter().for_each(|part| self.0.put_slice(part));
-        Some(())
-    }
-
-    fn finish_with_checksum(&mut self, salt: u64) -> &[u8] {
-        let (mut header, body) = self.0.split_at_mut(FRAME_HEADER_LEN);
-        header.put_u64_le(xxh3_64_with_seed(body, salt));
-        header.put_u32_le(body.len() as u32);
-        &self.0
-    }
-}
-
-/// Calls `each` with the path, position and bytes of every write before the first invalid frame.
-pub(super) fn decode(mut file: Bytes, mut each: impl FnMut(&str, u64, Bytes)) -> Option<()> {
-    fn take_length_prefixed(from: &mut Bytes) -> Option<Bytes> {
-        let len = from.try_get_u32_le().ok()? as usize;
-        (len <= from.len()).then(|| from.split_to(len))
-    }
-    let salt = file.strip_prefix(&MAGIC)?.try_get_u64_le().ok()?;
-    file.advance(file.len().min(FIRST_FRAME_POS as usize));
-    loop {
-        let checksum = file.try_get_u64_le().ok()?;
-        let mut body = take_length_prefixed(&mut file)
-            .filter(|body| xxh3_64_with_seed(body, salt) == checksum)?;
-        while let Ok(pos) = body.try_get_u64_le() {
-            let path = take_length_prefixed(&mut body)?;
-            each(
-                str::from_utf8(&path).ok()?,
-                pos,
-                take_length_prefixed(&mut body)?,
-            );
-        }
-    }
+/// Where a Raft group's write lies in the file.
+struct Place {
+    group: u64,
+    start: u32,
+    end: u32,
 }
 
 pub(super) struct WalFile {
@@ -82,9 +31,11 @@ pub(super) struct WalFile {
     /// `None` until the first checkpoint creates it.
     file: Option<Arc<dyn DiskFile>>,
     salt: u64,
-    free_range: std::ops::Range<u64>,
-    /// The file has only zeros from here. Between `free_range.start` and this are frames from before the last checkpoint.
-    written_end: u64,
+    free_range: Range<u64>,
+    /// The writes since the last checkpoint.
+    places: Vec<Place>,
+    /// The writes before it that were neither zeroed nor, at that time, overwritten.
+    old_places: Vec<Place>,
     /// The segments that have writes in this file, by Raft group and path. A checkpoint must sync them.
     unsynced_segments: BTreeMap<(u64, Arc<Path>), Weak<dyn DiskFile>>,
     /// The file is full or has failed, and takes no append until a checkpoint succeeds.
@@ -100,7 +51,8 @@ impl WalFile {
             file: None,
             salt: 0,
             free_range: 0..0,
-            written_end: 0,
+            places: Vec::new(),
+            old_places: Vec::new(),
             unsynced_segments: BTreeMap::new(),
             needs_checkpoint: false,
             has_failed: false,
@@ -115,6 +67,16 @@ impl WalFile {
         first.is_some_and(|((of, _), _)| *of == group)
     }
 
+    /// 0 until the file is created.
+    pub fn len(&self) -> u64 {
+        self.free_range.end
+    }
+
+    /// The number of Raft groups that have writes in this file.
+    pub fn groups(&self) -> usize {
+        BTreeSet::from_iter(self.unsynced_segments.keys().map(|(group, _)| group)).len()
+    }
+
     /// Writes and syncs a frame. Returns false if this file or the disk is full, or the file is not created yet.
     pub fn append(&mut self, frame: &mut Frame, writes: &[UnsyncedWrite]) -> io::Result<bool> {
         let end = self.free_range.start + frame.len();
@@ -126,7 +88,14 @@ impl WalFile {
                 .iter()
                 .map(|write| ((write.group, Arc::clone(&write.path)), write.file.clone())),
         );
-        self.written_end = self.written_end.max(end);
+        let in_file =
+            |at: u64| u32::try_from(self.free_range.start + at).expect("the file is below 4 GiB");
+        self.places
+            .extend(frame.writes.iter().map(|(group, bytes)| Place {
+                group: *group,
+                start: in_file(bytes.start),
+                end: in_file(bytes.end),
+            }));
         match file.write_all_at(
             &[frame.finish_with_checksum(self.salt)],
             self.free_range.start,
@@ -141,31 +110,61 @@ impl WalFile {
         Ok(true)
     }
 
-    /// Overwrites the frames that a checkpoint has invalidated. A replay reads none of them, so a crash here is harmless.
-    pub fn zero_old_frames(&mut self) -> io::Result<()> {
-        let old = self.free_range.start..self.written_end;
-        let Some(file) = self.file.as_ref().filter(|_| !old.is_empty()) else {
+    /// Overwrites these Raft groups' writes in the frames that a checkpoint has invalidated. A replay reads none of those, so a
+    /// crash here is harmless.
+    pub fn zero_old_writes(&mut self, groups: &BTreeSet<u64>) -> io::Result<()> {
+        let live_end = self.free_range.start;
+        self.old_places
+            .retain(|place| u64::from(place.end) > live_end);
+        let doomed = self
+            .old_places
+            .iter()
+            .filter(|place| groups.contains(&place.group));
+        let mut ranges = Vec::from_iter(
+            doomed.map(|place| live_end.max(place.start.into())..u64::from(place.end)),
+        );
+        ranges.sort_unstable_by_key(|range| range.start);
+        ranges.dedup_by(|next, range| {
+            let is_close = next.start <= range.end + MAX_ZEROED_GAP;
+            if is_close {
+                range.end = range.end.max(next.end);
+            }
+            is_close
+        });
+        let Some(file) = self.file.as_ref().filter(|_| !ranges.is_empty()) else {
             return Ok(());
         };
-        disk::write_zeros(file.as_ref(), old.clone())?;
+        for range in &ranges {
+            disk::write_zeros(file.as_ref(), range.clone())?;
+        }
         file.sync_data()?;
-        self.written_end = old.start;
+        self.old_places.retain(|place| {
+            let start = live_end.max(place.start.into());
+            let before = &ranges[..ranges.partition_point(|range| range.start <= start)];
+            before
+                .last()
+                .is_none_or(|range| range.end < place.end.into())
+        });
         Ok(())
     }
 
-    /// Syncs the segments that have writes in this file, then empties it. If the disk is full, the file is deleted and stays
-    /// unused until the next start.
+    /// Syncs the segments that have writes in this file, then empties it and grows it to `bytes`. If the disk is full, the file is
+    /// deleted and stays unused until the next start.
     pub fn checkpoint(&mut self, io: &Io, bytes: u64, salt: u64) -> io::Result<()> {
         let disk = io.disk.as_ref();
-        for ((_, path), written) in &self.unsynced_segments {
-            // Prefer the writer's handle: it still reports a failed write, and follows a file that was moved.
-            let reopen = || disk.open(path.as_ref(), OpenMode::Write);
-            match written.upgrade().map_or_else(reopen, Ok) {
-                // The segment was deleted by a trim, or with its replica.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                file => file?.sync_data()?,
-            }
-        }
+        let segments = self
+            .unsynced_segments
+            .iter()
+            .filter_map(|((_, path), written)| {
+                // Prefer the writer's handle: it still reports a failed write, and follows a file that was moved.
+                let reopen = || disk.open(path.as_ref(), OpenMode::Write);
+                match written.upgrade().map_or_else(reopen, Ok) {
+                    // The segment was deleted by a trim, or with its replica.
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+                    file => Some(file),
+                }
+            });
+        sync_together(segments)?;
         if self.has_failed || io.has_failed() {
             return Err(io::Error::other("the disk has failed"));
         }
@@ -194,7 +193,28 @@ impl WalFile {
         };
         file.write_all_at(&[&MAGIC, &salt.to_le_bytes()], 0)?;
         file.sync_data()?;
+        let bytes = grow(file.as_ref(), bytes)?;
+        let live_end = self.free_range.start;
+        self.old_places
+            .retain(|place| u64::from(place.end) > live_end);
+        self.old_places.append(&mut self.places);
         (self.salt, self.free_range, self.needs_checkpoint) = (salt, FIRST_FRAME_POS..bytes, false);
         Ok(())
     }
+}
+
+/// Extends the file to at least `bytes`, unless the disk is too full for that. Returns its length.
+fn grow(file: &dyn DiskFile, bytes: u64) -> io::Result<u64> {
+    let before = file.len()?;
+    for start in (before..bytes).step_by(GROWTH_STEP as usize) {
+        match disk::write_zeros(file, start..bytes.min(start + GROWTH_STEP)) {
+            Err(error) if is_no_space(&error) => {
+                file.set_len(before)?;
+                return file.sync_data().map(|()| before);
+            }
+            written => written?,
+        }
+        file.sync_data()?;
+    }
+    Ok(before.max(bytes))
 }

@@ -8,12 +8,16 @@
 //! [`Wal::checkpoint_group`] first. Since no record cancels another, a damaged WAL can lose writes but never bring back truncated ones. Recovery
 //! detects the loss by the synced offset.
 //!
-//! A checkpoint leaves the old frames in the file. [`Wal::erase_group`] zeroes them, so that no value outlives its compaction here.
+//! A checkpoint costs a sync for each segment, however little that has got. So the files may grow with the Raft groups that they
+//! cover, which keeps the syncs per byte low.
+//!
+//! A checkpoint leaves the old frames in the file. [`Wal::erase_group`] zeroes a Raft group's, so that no value outlives its compaction here.
 
 mod file;
+mod frame;
 pub(crate) mod replay;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
@@ -23,7 +27,8 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::disk::{DiskFile, Io, SpaceLevel, is_no_space};
 use crate::seams::Entropy;
-use file::{Frame, WalFile};
+use file::WalFile;
+use frame::Frame;
 
 /// The files' names in the state log's directory.
 pub(crate) const FILE_NAMES: [&str; 2] = ["a.wal", "b.wal"];
@@ -34,6 +39,14 @@ const MIN_CONCURRENT_SYNCERS: usize = 3;
 const MAX_UNSHARED_SYNCS: u32 = 64;
 /// No more writes are added to a frame once it has this size.
 const MAX_FRAME_BYTES: u64 = 1 << 20;
+/// Places in a file have 32 bits.
+const MAX_FILE_BYTES: u64 = 1 << 31;
+/// A growing file gets its first size once more for each `GROUPS_PER_SIZE` Raft groups above `GROUPS_WITHOUT_GROWTH`.
+const GROUPS_WITHOUT_GROWTH: usize = 48;
+const GROUPS_PER_SIZE: usize = 16;
+const MAX_GROWTH: usize = 16;
+/// More segments at a time would queue more bytes at the device, ahead of the syncs that producers wait for.
+const SYNCED_TOGETHER: usize = 16;
 
 /// A segment write that is done, but not synced.
 pub(crate) struct UnsyncedWrite {
@@ -70,10 +83,14 @@ pub(crate) struct Wal {
     queue: Mutex<SyncQueue>,
     /// Locked during an append, a checkpoint or an erasure.
     files: [Mutex<WalFile>; 2],
+    /// The Raft groups that the next erasure covers.
+    to_erase: Mutex<BTreeSet<u64>>,
 }
 
 struct WalSettings {
+    /// The size at which a file is created.
     file_bytes: u64,
+    grows: bool,
     entropy: Arc<dyn Entropy>,
 }
 
@@ -96,14 +113,16 @@ impl Wal {
             concurrent_syncers: Arc::default(),
             queue: Mutex::default(),
             files: FILE_NAMES.map(|name| Mutex::new(WalFile::new(dir.join(name)))),
+            to_erase: Mutex::default(),
         })
     }
 
-    pub(super) fn enable(&self, bytes: u64, entropy: Arc<dyn Entropy>) {
-        let file_bytes = bytes / FILE_NAMES.len() as u64;
+    pub(super) fn enable(&self, bytes: u64, grows: bool, entropy: Arc<dyn Entropy>) {
+        let file_bytes = MAX_FILE_BYTES.min(bytes / FILE_NAMES.len() as u64);
         if file_bytes >= file::MIN_FILE_BYTES {
             self.settings.get_or_init(|| WalSettings {
                 file_bytes,
+                grows,
                 entropy,
             });
         }
@@ -151,24 +170,40 @@ impl Wal {
         if self.settings.get().is_none() {
             return;
         }
+        self.to_erase.lock().insert(group);
         let wal = Arc::clone(self);
         self.io.offload.run(Box::new(move || {
-            // A failure is reported to `Io::fatal`, and the next start deletes the files.
-            if wal.checkpoint_group(group).is_ok() {
-                wal.files.iter().for_each(|file| wal.zero(file.lock()));
+            for file in &wal.files {
+                // The erasures that wait for this lock become one.
+                drop(file.lock());
             }
+            wal.erase_pending();
         }));
     }
 
-    fn zero(&self, mut file: MutexGuard<'_, WalFile>) {
-        if file.has_failed {
+    fn erase_pending(&self) {
+        let groups = std::mem::take(&mut *self.to_erase.lock());
+        // A failure is reported to `Io::fatal`, and the next start deletes the files.
+        if groups
+            .iter()
+            .all(|group| self.checkpoint_group(*group).is_ok())
+        {
+            self.files
+                .iter()
+                .for_each(|file| self.zero(file.lock(), &groups));
+        }
+    }
+
+    fn zero(&self, mut file: MutexGuard<'_, WalFile>, groups: &BTreeSet<u64>) {
+        if file.has_failed || groups.is_empty() {
             return;
         }
-        match file.zero_old_frames() {
+        match file.zero_old_writes(groups) {
             Ok(()) => {}
             // Only on a copy-on-write file system. The next erasure tries again.
             Err(error) if is_no_space(&error) => {
                 tracing::warn!(%error, "no disk space to zero the write-ahead log");
+                self.to_erase.lock().extend(groups);
             }
             Err(error) => self.fail(file, &error),
         }
@@ -241,12 +276,22 @@ impl Wal {
     }
 
     fn checkpoint(&self, mut file: MutexGuard<'_, WalFile>) -> io::Result<()> {
-        let WalSettings {
-            file_bytes,
-            entropy,
-        } = self.settings();
-        let done = file.checkpoint(&self.io, *file_bytes, entropy.next_u64());
+        let bytes = self.next_size(&file);
+        let done = file.checkpoint(&self.io, bytes, self.settings().entropy.next_u64());
         done.inspect_err(|error| self.fail(file, error))
+    }
+
+    /// The least size of a file after its checkpoint. Only a full one grows, to at most twice its size.
+    fn next_size(&self, file: &WalFile) -> u64 {
+        let WalSettings {
+            file_bytes, grows, ..
+        } = *self.settings();
+        if !grows || !file.needs_checkpoint || self.io.space.level() != SpaceLevel::Enough {
+            return file_bytes;
+        }
+        let growth = 1 + file.groups().saturating_sub(GROUPS_WITHOUT_GROWTH) / GROUPS_PER_SIZE;
+        let wanted = file_bytes * growth.min(MAX_GROWTH) as u64;
+        wanted.min(2 * file.len()).clamp(file_bytes, MAX_FILE_BYTES)
     }
 
     fn fail(&self, mut file: MutexGuard<'_, WalFile>, error: &io::Error) {
@@ -255,5 +300,20 @@ impl Wal {
         if !self.io.has_failed() {
             self.io.fatal(None, &format!("write-ahead log: {error}"));
         }
+    }
+}
+
+/// Syncs files, whose writes the device gets at the same time. The file system then commits their metadata at once, too.
+fn sync_together(mut files: impl Iterator<Item = io::Result<Arc<dyn DiskFile>>>) -> io::Result<()> {
+    loop {
+        let some: Vec<_> = files
+            .by_ref()
+            .take(SYNCED_TOGETHER)
+            .collect::<io::Result<_>>()?;
+        if some.is_empty() {
+            return Ok(());
+        }
+        some.iter().for_each(|file| file.start_writeback());
+        some.iter().try_for_each(|file| file.sync_data())?;
     }
 }

@@ -81,7 +81,7 @@ func compareAged(rows []string) {
 		for column, c := range clusters {
 			t := &turn{cluster: c, volumes: all, partitions: s.partitions}
 			t.run(s, rows, func(row string, f figures) {
-				name := s.name + ": " + row
+				name := fmt.Sprint(s.partitions, ": ", row)
 				f.log(c, name)
 				if results[name] == nil {
 					names = append(names, name)

@@ -37,6 +37,7 @@ func (t *turn) writeWithJava(records int) figures {
 	return figures{
 		"device bytes per byte":  u.mean.writtenMB / sentMB,
 		"device writes/s":        u.mean.writes / u.seconds,
+		"device writes per MB":   u.mean.writes / sentMB,
 		"syncs/s":                float64(readSyncs().Count-syncs.Count) / replicas / u.seconds,
 		"acknowledged, MB/s":     sentMB / acknowledged,
 		"sustained, MB/s":        sentMB / u.seconds,

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::FutureExt;
 use imprint_raft::disk::sim::{Call, Loss};
-use imprint_raft::disk::{Disk, Offload, SimDisk, replace_file};
+use imprint_raft::disk::{Disk, Offload, SimDisk, Space, replace_file};
 use imprint_raft::journal::{
     Journal, JournalConfig, NewEntry, OpenError, StateLog, StoredEntry, group_dir,
 };
@@ -225,6 +225,18 @@ fn the_log_grows_only_with_many_groups_and_is_replayed_whole() {
         assert_eq!(wal_lengths(&disk), [size; 2]);
         node.assert_survives(&disk);
     }
+}
+
+#[test]
+fn the_log_does_not_grow_into_the_last_free_space() {
+    let disk = SimDisk::new();
+    let free_bytes = 24 * FIRST_FILE;
+    disk.set_space(Space {
+        free_bytes,
+        total_bytes: free_bytes,
+    });
+    Node::growing(&disk, MANY).produce(1, 25).unwrap();
+    assert_eq!(wal_lengths(&disk), [free_bytes / 16; 2]);
 }
 
 #[test]

@@ -51,12 +51,15 @@ async fn prepare(cluster: &Cluster) {
     let client = cluster.client();
     let producer = client.transactional_producer("two", TransactionOptions::default());
     let mut producer = producer.await.unwrap();
-    let sent = producer
-        .topic("aborted")
-        .await
-        .unwrap()
-        .send(NewMessage::default());
-    sent.await.unwrap().wait().await.unwrap();
+    // A tombstone stays while nothing follows it.
+    for topic in ["aborted", "table"] {
+        let sent = producer
+            .topic(topic)
+            .await
+            .unwrap()
+            .send(NewMessage::default());
+        sent.await.unwrap().wait().await.unwrap();
+    }
     producer.abort().await.unwrap();
     eventually!("the tombstone is removed", {
         ok(cluster, "topic compact table --wait");

@@ -218,3 +218,30 @@ fn grow(file: &dyn DiskFile, bytes: u64) -> io::Result<u64> {
     }
     Ok(before.max(bytes))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use super::*;
+    use crate::disk::sim::Call;
+    use crate::disk::{Disk, SimDisk};
+
+    #[test]
+    fn a_file_that_finds_the_disk_full_midway_keeps_its_length() {
+        let disk = SimDisk::new();
+        disk.create_dir_all(Path::new("/data")).unwrap();
+        let file = disk
+            .open(Path::new("/data/a.wal"), OpenMode::CreateNew)
+            .unwrap();
+        assert_eq!(grow(file.as_ref(), MIN_FILE_BYTES).unwrap(), MIN_FILE_BYTES);
+        let writes = AtomicU32::new(0);
+        disk.set_fault(Some(Box::new(move |call, _| {
+            let fails = call == Call::Write && writes.fetch_add(1, Ordering::Relaxed) == 2;
+            fails.then(|| io::ErrorKind::StorageFull.into())
+        })));
+        assert_eq!(grow(file.as_ref(), 1 << 20).unwrap(), MIN_FILE_BYTES);
+        assert_eq!(file.len().unwrap(), MIN_FILE_BYTES);
+        assert_eq!(grow(file.as_ref(), 1 << 20).unwrap(), 1 << 20);
+    }
+}

@@ -45,6 +45,8 @@ const MAX_FILE_BYTES: u64 = 1 << 31;
 const GROUPS_WITHOUT_GROWTH: usize = 48;
 const GROUPS_PER_SIZE: usize = 16;
 const MAX_GROWTH: usize = 16;
+/// A file grows to at most this fraction of the free disk space.
+const FREE_BYTES_PER_BYTE: u64 = 16;
 /// More segments at a time would queue more bytes at the device, ahead of the syncs that producers wait for.
 const SYNCED_TOGETHER: usize = 16;
 
@@ -291,7 +293,16 @@ impl Wal {
         }
         let growth = 1 + file.groups().saturating_sub(GROUPS_WITHOUT_GROWTH) / GROUPS_PER_SIZE;
         let wanted = file_bytes * growth.min(MAX_GROWTH) as u64;
-        wanted.min(2 * file.len()).clamp(file_bytes, MAX_FILE_BYTES)
+        let wanted = wanted.min(2 * file.len()).min(MAX_FILE_BYTES);
+        if wanted <= file.len() {
+            return file_bytes;
+        }
+        let free_bytes = self
+            .io
+            .disk
+            .space(&self.data_dir)
+            .map_or(0, |space| space.free_bytes);
+        wanted.min(free_bytes / FREE_BYTES_PER_BYTE).max(file_bytes)
     }
 
     fn fail(&self, mut file: MutexGuard<'_, WalFile>, error: &io::Error) {

@@ -233,7 +233,7 @@ impl Coordinator {
             && replica.staleness().is_some_and(|age| age < MAX_STALENESS)
             && let Ok(place) = self
                 .router
-                .place_in(found.group(), replica.as_ref(), from)
+                .place_in(found.group(), replica.as_ref(), from, true)
                 .await
         {
             return Ok(place);
@@ -244,7 +244,7 @@ impl Coordinator {
         ) {
             (Err(_), Some(replica)) => {
                 self.router
-                    .place_in(found.group(), replica.as_ref(), from)
+                    .place_in(found.group(), replica.as_ref(), from, true)
                     .await
             }
             (place, _) => place,

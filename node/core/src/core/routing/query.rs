@@ -163,9 +163,9 @@ impl Router {
         let position = v1::Position::decode(query.position.clone()).map_err(Failure::internal)?;
         if query.confirm {
             confirm_leader(replica.as_ref(), context.deadline).await?;
-            return self.read_place(None, replica.as_ref(), position).await;
         }
-        self.place_in(GroupId(query.partition_id), replica.as_ref(), position)
+        let group = GroupId(query.partition_id);
+        self.place_in(group, replica.as_ref(), position, !query.confirm)
             .await
     }
 
@@ -175,9 +175,10 @@ impl Router {
         group: GroupId,
         replica: &dyn Replica,
         position: v1::Position,
+        is_for_lag: bool,
     ) -> Result<PlaceState, Failure> {
-        let is_lag = matches!(position.at, Some(At::Offset(_) | At::First(_)));
-        let place = self.read_place(is_lag.then_some(group), replica, position);
+        let searches = is_for_lag && matches!(position.at, Some(At::Offset(_) | At::First(_)));
+        let place = self.read_place(searches.then_some(group), replica, position);
         let place = self.node.unless_hanging(group, place);
         place.await.unwrap_or_else(|| {
             let message = format!("{} waits for a disk call", self.node.label(group));

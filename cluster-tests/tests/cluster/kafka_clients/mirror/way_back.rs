@@ -217,6 +217,11 @@ async fn long_records_and_groups_go_back_to_kafka_exactly_once_as_the_page_says(
         }
     )
     .await;
+    let log = mirror_maker.stderr();
+    assert!(
+        log.contains("off on purpose") && !log.contains("Unable to create topic"),
+        "{log}"
+    );
     mirror_maker.stop().await;
 
     assert!(contents(&there).await == contents(&here).await);

@@ -4,6 +4,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::thread::{self, ThreadId};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
@@ -19,7 +20,8 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct FailureState {
     failed: AtomicBool,
     recorder: OnceLock<FailureRecorder>,
-    recorders_running: Mutex<u32>,
+    /// A thread that runs other jobs while it waits can be here more than once.
+    recording_threads: Mutex<Vec<ThreadId>>,
     all_recorded: Condvar,
 }
 
@@ -49,18 +51,18 @@ impl FailureState {
         if self.recorder.get().is_none() {
             return;
         }
-        *self.recorders_running.lock() += 1;
+        let own = thread::current().id();
+        self.recording_threads.lock().push(own);
         self.run_recorder(offload, group, what);
-        let mut speaking = self.recorders_running.lock();
-        *speaking -= 1;
-        if *speaking == 0 {
-            self.all_recorded.notify_all();
-            return;
+        let mut threads = self.recording_threads.lock();
+        if let Some(at) = threads.iter().position(|thread| *thread == own) {
+            threads.swap_remove(at);
         }
+        self.all_recorded.notify_all();
         // The process ends whether or not the wait times out.
         let _ = self.all_recorded.wait_while_for(
-            &mut speaking,
-            |speaking| *speaking > 0,
+            &mut threads,
+            |threads| threads.iter().any(|thread| *thread != own),
             RECORD_TIMEOUT,
         );
     }

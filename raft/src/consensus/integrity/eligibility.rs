@@ -25,6 +25,8 @@ pub(crate) enum IneligibleReason {
     ReplacedVolume = 4,
     /// Its node is shutting down.
     Stopping = 8,
+    /// Its log was reset, and a voter that is not suspect may have the entries that it dropped. It may still vote.
+    AwaitsWholeLog = 16,
 }
 
 /// The [`IneligibleReason`] reasons that currently apply, as a bit set.

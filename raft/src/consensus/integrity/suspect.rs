@@ -12,7 +12,7 @@
 //!   conclusion. A replica on a replaced volume counts towards that majority, but still does not vote.
 //!
 //! A replica whose log was reset to the leader's start offset is suspect too, until it reaches the leader's log end at
-//! that time.
+//! that time. It has surely dropped entries, so among a suspect majority it only votes, and campaigns only if all voters are suspect.
 //!
 //! The marker is removed when no replica is suspect. An unreadable marker makes every replica suspect with an unknown
 //! log end: each must hear from a leader and apply what that leader has committed.
@@ -186,6 +186,10 @@ impl RecoveryTarget {
         may_vote: false,
     };
 
+    fn is_of_reset(self) -> bool {
+        self.last_entry == UNKNOWN_POSITION && self.end_offset != Self::UNKNOWN.end_offset
+    }
+
     fn max(self, other: RecoveryTarget) -> RecoveryTarget {
         RecoveryTarget {
             end_offset: self.end_offset.max(other.end_offset),
@@ -287,12 +291,22 @@ impl Groups {
             };
             if group.has_recovered(tail) {
                 self.clear_suspect(&group).await;
-            } else if !tail.may_vote && self.majority_is_suspect(&group).await {
-                tracing::warn!(
-                    group = group.id,
-                    "most replicas are suspect: the longest log may lead"
-                );
+            } else if !tail.may_vote || group.is_ineligible(IneligibleReason::AwaitsWholeLog) {
+                let (are_most, are_all) = self.suspect_voters(&group).await;
+                if !are_most {
+                    continue;
+                }
+                if !tail.may_vote {
+                    tracing::warn!(
+                        group = group.id,
+                        "most replicas are suspect: the longest log may lead"
+                    );
+                }
                 self.suspect_replicas.allow_voting(group.id);
+                group.set_ineligible(
+                    IneligibleReason::AwaitsWholeLog,
+                    tail.is_of_reset() && !are_all,
+                );
                 group.set_ineligible(IneligibleReason::MayHaveLostEntries, false);
             }
         }
@@ -302,6 +316,7 @@ impl Groups {
         // Through the owner, so that this can't clear a mark that the replica gets after it has closed.
         self.forget_suspect(group.owner()).await;
         group.set_ineligible(IneligibleReason::MayHaveLostEntries, false);
+        group.set_ineligible(IneligibleReason::AwaitsWholeLog, false);
         tracing::info!(group = group.id, "the suspect replica has caught up");
     }
 
@@ -319,8 +334,8 @@ impl Groups {
         }
     }
 
-    /// Whether most voters are suspect; in a joint configuration, most of either set.
-    async fn majority_is_suspect(&self, group: &Group) -> bool {
+    /// Whether most voters are suspect, in a joint configuration most of either set, and whether all are.
+    async fn suspect_voters(&self, group: &Group) -> (bool, bool) {
         let configs = group.with_metrics(|m| m.membership_config.get_joint_config().clone());
         let asks = group
             .members()
@@ -330,14 +345,11 @@ impl Groups {
                     .then_some(replica)
             });
         let suspect = futures_util::future::join_all(asks).await;
-        configs.iter().any(|voters| {
-            voters
-                .iter()
-                .filter(|id| suspect.contains(&Some(**id)))
-                .count()
-                * 2
-                > voters.len()
-        })
+        let is_suspect = |id: &&u64| suspect.contains(&Some(**id));
+        let are_most = configs
+            .iter()
+            .any(|voters| voters.iter().filter(is_suspect).count() * 2 > voters.len());
+        (are_most, configs.iter().flatten().all(|id| is_suspect(&id)))
     }
 
     async fn is_suspect_on(&self, node: NodeId, group: u64) -> bool {

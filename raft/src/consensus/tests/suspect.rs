@@ -247,6 +247,40 @@ async fn when_most_are_suspect_the_longest_log_among_them_may_lead() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn replicas_that_were_reset_elect_only_the_one_that_was_not() {
+    let (disks, config) = (disks(), GroupsConfig::default());
+    let (mut cluster, mut replicas) = all_hold_one(&disks).await;
+    for id in 1..=3 {
+        if id > 1 {
+            let suspects = &cluster.nodes[&id].groups.suspect_replicas;
+            suspects
+                .mark_suspect_before_reset(&io_on(&disks[&id]), GROUP, 2)
+                .unwrap();
+        }
+        cluster.stop(id).await;
+    }
+    replicas.clear();
+    for id in [2, 3, 1] {
+        if id == 1 {
+            tokio::time::sleep(Duration::from_secs(20)).await;
+            assert!(!replicas.values().any(|group| group.is_leader()));
+        }
+        disks[&id].crash(id, Loss::KeepAll);
+        cluster
+            .restart(id, config.clone(), io_on(&disks[&id]))
+            .await;
+        replicas.insert(id, cluster.open_on(id, GROUP).await);
+    }
+    eventually!("the whole log leads", replicas[&1].is_leader()).await;
+    write(&replicas, b"goes on").await;
+    eventually!(
+        "all may lead",
+        replicas.values().all(|group| group.may_lead())
+    )
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_marker_that_cannot_be_read_makes_every_group_suspect() {
     let disk = SimDisk::new();
     let config = GroupsConfig::default();

@@ -88,6 +88,7 @@ async fn only_the_stuck_consumer_fires(speed: u64) {
     prepare(&cluster).await;
     let options = GroupOptions {
         commit_every: None,
+        max_handling: Duration::from_secs(3600),
         ..GroupOptions::default()
     };
     let member = cluster.client();

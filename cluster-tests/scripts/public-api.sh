@@ -20,7 +20,7 @@ same=true
 for crate in proto raft client node; do
   files=("$TARGET/doc/imprint_$crate.json")
   [[ $crate != node ]] || files+=("$TARGET"/doc/imprint_node_{state,core,server}.json)
-  "$out/debug/list-public-api" "${files[@]}" >"$out/$crate.txt"
+  "$out/debug/list-public-api" "$lists/$crate.txt" "${files[@]}" >"$out/$crate.txt"
   (($# == 0)) || cp "$out/$crate.txt" "$lists"
   diff -U0 "$lists/$crate.txt" "$out/$crate.txt" || same=false
 done

@@ -1,4 +1,7 @@
-//! Prints a crate's public items, one per line. The arguments are the rustdoc JSON of the crate and of its inner crates.
+//! Prints a crate's public items, one per line. The arguments are its present list, and the rustdoc JSON of the crate and of its inner
+//! crates.
+//!
+//! A hidden item is internal, unless the present list has it: releases have promised some.
 //!
 //! Blanket, auto-trait and derived impls are left out. A re-exported module or type has a line for each path, and its members are
 //! listed under the first.
@@ -6,24 +9,46 @@
 mod reexports;
 
 use public_api::{Builder, PublicItem, tokens::Token};
-use std::{collections::HashSet, error::Error, fs, path::PathBuf};
+use std::{
+    collections::HashSet,
+    error::Error,
+    fs,
+    path::{Path, PathBuf},
+};
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let files = Vec::from_iter(std::env::args().skip(1).map(PathBuf::from));
-    let first = files.first().ok_or("usage: list-public-api FILE...")?;
-    let json = first.with_extension("joined");
+    let arguments = Vec::from_iter(std::env::args().skip(1).map(PathBuf::from));
+    let [present, first, ..] = &arguments[..] else {
+        return Err("usage: list-public-api LIST FILE...".into());
+    };
+    let (present, json) = (fs::read_to_string(present)?, first.with_extension("joined"));
     let mut crates = Vec::new();
-    for file in &files {
+    for file in &arguments[1..] {
         crates.push(serde_json::from_slice(&fs::read(file)?)?);
     }
-    fs::write(&json, reexports::join(crates).to_string())?;
+    fs::write(&json, reexports::join(crates.clone(), false).to_string())?;
+    let visible = lines(&json)?;
+    let kept: HashSet<&str> = present
+        .lines()
+        .chain(visible.iter().map(String::as_str))
+        .collect();
+    fs::write(&json, reexports::join(crates, true).to_string())?;
+    for line in lines(&json)? {
+        if kept.contains(line.as_str()) {
+            println!("{line}");
+        }
+    }
+    Ok(())
+}
+
+fn lines(json: &Path) -> Result<Vec<String>, Box<dyn Error>> {
     let api = Builder::from_rustdoc_json(json)
         .omit_blanket_impls(true)
         .omit_auto_trait_impls(true)
         .omit_auto_derived_impls(true)
         .build()?;
     let mut trait_impls = HashSet::new();
-    let mut listed = HashSet::new();
+    let (mut listed, mut lines) = (HashSet::new(), Vec::new());
     for item in api.items() {
         let has = |token: Token| item.tokens().any(|other| *other == token);
         let is_impl = item.tokens().take(3).any(|token| token.text() == "impl");
@@ -40,10 +65,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         };
         let name = render(item, 0);
         if !is_implied && listed.insert((item.parent_id(), item.id(), name)) {
-            println!("{}", render(item, usize::from(!is_impl)));
+            lines.push(render(item, usize::from(!is_impl)));
         }
     }
-    Ok(())
+    Ok(lines)
 }
 
 /// Keeps the first `full_paths` paths. The others lose their modules if they lead into Imprint, `core` or `alloc`, so that moving a type

@@ -8,8 +8,8 @@ use std::collections::{HashMap, HashSet};
 /// Each crate's ids get a range of this size.
 const IDS_PER_CRATE: u64 = 10_000_000;
 
-/// The first crate is the outer one.
-pub fn join(mut crates: Vec<Value>) -> Value {
+/// The first crate is the outer one, whose hidden items stay if `with_hidden`.
+pub fn join(mut crates: Vec<Value>, with_hidden: bool) -> Value {
     let defined = definitions(&crates);
     let (mut index, mut paths) = (Map::new(), Map::new());
     for (place, json) in (0..).zip(&mut crates) {
@@ -26,7 +26,11 @@ pub fn join(mut crates: Vec<Value>) -> Value {
         for (_, mut item) in take(json, "index") {
             each_id(&mut item, &mut |id| *id = joined_id(*id));
             let is_hidden = item["attrs"].to_string().contains("doc(hidden)");
-            if place == 0 || (item["crate_id"] == 0 && !is_hidden) {
+            let is_kept = match place {
+                0 => with_hidden || !is_hidden,
+                _ => item["crate_id"] == 0 && !is_hidden,
+            };
+            if is_kept {
                 index.insert(item["id"].to_string(), item);
             }
         }

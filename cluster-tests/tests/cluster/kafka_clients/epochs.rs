@@ -7,7 +7,7 @@ use imprint_cluster_tests::cluster::Cluster;
 use imprint_corpus::eventually;
 
 use super::round_trip::python;
-use super::support::{Process, committed, installed, java, kcat, run};
+use super::support::{Process, committed, describe, installed, java, kcat, run};
 
 /// One partition on two of the nodes.
 async fn create(cluster: &Cluster) {
@@ -93,9 +93,9 @@ async fn a_java_group_reads_a_partition_that_a_recovery_restarted() {
     cluster.imprint_ok(&["cluster", "recover", &dir, "--yes"]);
     cluster.start_node(survivor);
     eventually!(
-        "the committed offset is back",
-        committed(&cluster, "g").await,
-        |committed| *committed == 3
+        "the group is at the restarted log's start",
+        describe(&cluster, "g").await.partitions,
+        |found| found.iter().map(|one| one.next_offset).eq([Some(0)])
     )
     .await;
     produce(&bootstrap, "new", 5).await;

@@ -359,7 +359,7 @@ fn repair_seeds() -> Vec<Bytes> {
             batch,
         })
         .collect();
-    let parts = repair::encode_repair_reply(0, 43, true, &pieces, Some(&manifest()));
+    let parts = repair::encode_repair_reply(0..43, true, true, &pieces, Some(&manifest()));
     vec![parts.concat().into()]
 }
 

@@ -89,6 +89,7 @@ async fn a_lone_node_gives_up_only_its_damaged_batches_and_every_reader_passes_t
         plan.contains("(events/0): offsets 100..200,900..1000 would be lost"),
         "{plan}"
     );
+    assert!(plan.contains("Restart the idempotent"), "{plan}");
     let partly = format!("{give_up} --lose-offsets 100..200 -yy");
     assert_eq!(
         cluster

@@ -166,7 +166,7 @@ fn marker_line(producer: u64, offsets: Range<u64>, ended: MarkerOutcome) -> Stri
     let (first, outcome) = (offsets.start, outcome(ended).1);
     let hidden = match ended {
         MarkerOutcome::Unknown => format!(
-            ". Committed readers lose all of this producer's messages in offsets {offsets:?}: an earlier gap there may hide the ends of further transactions"
+            ". `read_committed` consumers lose all of this producer's messages in offsets {offsets:?}: an earlier gap there may hide the ends of further transactions"
         ),
         _ => String::new(),
     };
@@ -194,6 +194,7 @@ fn gaps_text(gaps: &Gaps) -> String {
             text += "    the segment's length changes, so a replica that is added before it expires may end its segments elsewhere\n";
         }
     }
+    text += "Restart the idempotent and transactional Kafka producers afterwards: one whose latest batch is lost can fail with OUT_OF_ORDER_SEQUENCE_NUMBER.\n";
     if gaps.has_peers {
         text += "Give up on one replica only: the one whose dry run loses the fewest offsets, and has no \"about\". The others fetch the gap from it.\n";
     }

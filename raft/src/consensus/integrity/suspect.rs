@@ -12,7 +12,8 @@
 //!   conclusion. A replica on a replaced volume counts towards that majority, but still does not vote.
 //!
 //! A replica whose log was reset to the leader's start offset is suspect too, until it reaches the leader's log end at
-//! that time. It has surely dropped entries, so among a suspect majority it only votes, and campaigns only if all voters are suspect.
+//! that time and has caught up with a leader. It has surely dropped entries, so among a suspect majority it only votes, and
+//! campaigns only if all voters are suspect.
 //!
 //! The marker is removed when no replica is suspect. An unreadable marker makes every replica suspect with an unknown
 //! log end: each must hear from a leader and apply what that leader has committed.
@@ -366,8 +367,13 @@ impl Group {
         let Some(applied) = m.last_applied else {
             return false;
         };
+        let is_up_to_date = m.state == ServerState::Leader || self.has_been_up_to_date(&m);
         if tail.end_offset == RecoveryTarget::UNKNOWN.end_offset {
-            return m.state == ServerState::Leader || self.has_been_up_to_date(&m);
+            return is_up_to_date;
+        }
+        // Another replica that was reset later may vote for this one, counting on it to be suspect.
+        if tail.is_of_reset() && !is_up_to_date {
+            return false;
         }
         let applied = crate::consensus::types::log_pos(&applied);
         let held = self

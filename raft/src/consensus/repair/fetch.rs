@@ -4,8 +4,8 @@
 //! no replica can serve is reported, with the leader's answer. If a majority holds batches that cannot follow the local
 //! ones, the local ones are dropped: a segment of a foreign log has valid checksums too.
 //!
-//! A replica does not serve a segment without a digest. If no replica has one, the copy that a majority shares is used;
-//! otherwise three replicas with different damage and no digests could not repair each other.
+//! A segment without a digest may be another log's, so it is the last resort. Its batches are used if a majority shares them, or
+//! if it agrees with the intact batches on both sides of the damage.
 
 use std::sync::Arc;
 
@@ -13,6 +13,7 @@ use imprint_proto::ids::NodeId;
 
 use super::format_error_chain;
 use super::sources::{RepairReadMode, RepairSources};
+use super::unverified::fetch_unverified;
 use super::wire::RepairReply;
 use crate::causes::with_causes;
 use crate::disk::Io;
@@ -50,7 +51,20 @@ pub(crate) enum LeaderVerdict {
         leader: NodeId,
         start_offset: u64,
         end_offset: u64,
+        /// The leader still has the segment, so it serves the range once its own copy is repaired.
+        is_stored: bool,
     },
+}
+
+impl LeaderVerdict {
+    /// Whether the missing batches are no part of the leader's files.
+    fn rules_out_repair(self) -> bool {
+        match self {
+            Self::Undecided => false,
+            Self::NeverCommitted { .. } => true,
+            Self::Trimmed { is_stored, .. } => !is_stored,
+        }
+    }
 }
 
 /// Fetches as much of the damaged range as the other replicas can serve. With [`RepairReadMode::ConfirmLeader`] a leader also confirms its
@@ -117,10 +131,10 @@ pub(crate) async fn fetch_damaged_range(
                 .map_err(format_error_chain)?;
             continue;
         }
-        if !progress && word_heard == LeaderVerdict::Undecided {
-            let alike = fetch_majority_batches(sources, wanted.offset).await;
+        if !progress && !word_heard.rules_out_repair() {
+            let unverified = fetch_unverified(sources, wanted.offset, mend.neighbours()).await;
             let taken;
-            (mend, taken) = offer_batches(io, mend, alike).await?;
+            (mend, taken) = offer_batches(io, mend, unverified).await?;
             progress = taken.accepted > 0;
         }
         if !progress {
@@ -182,32 +196,6 @@ pub(super) async fn drop_unconfirmed_digest(
     checked.is_ok_and(|checked| checked.is_ok_and(|checked| checked.damage.is_empty()))
 }
 
-/// The longest run of batches from `offset` that is identical on a majority of replicas, unverified segments included.
-async fn fetch_majority_batches(sources: &RepairSources, offset: u64) -> Vec<RepairBatch> {
-    let mut given = Vec::with_capacity(sources.nodes.len());
-    for node in sources.nodes_live_first() {
-        let answer = sources
-            .read(node, offset, RepairReadMode::IncludeUnverified)
-            .await;
-        given.extend(answer.map(|answer| answer.batches));
-    }
-    let replicas = sources.nodes.len() + 1;
-    majority_prefix(given, replicas)
-}
-
-fn majority_prefix(given: Vec<Vec<RepairBatch>>, replicas: usize) -> Vec<RepairBatch> {
-    let holders = |batch: &RepairBatch| given.iter().filter(|one| one.contains(batch)).count();
-    let alike = |one: &Vec<RepairBatch>| {
-        let most = |batch: &&RepairBatch| holders(batch) > replicas / 2;
-        one.iter().take_while(most).cloned().collect::<Vec<_>>()
-    };
-    given
-        .iter()
-        .map(alike)
-        .max_by_key(Vec::len)
-        .unwrap_or_default()
-}
-
 /// How many of the offered batches a repair accepted.
 struct OfferOutcome {
     accepted: usize,
@@ -254,6 +242,7 @@ fn verdict_of(wanted: &Wanted, leader: NodeId, answer: &RepairReply) -> Option<L
             leader,
             start_offset: answer.start_offset,
             end_offset: answer.end_offset,
+            is_stored: answer.stores_offset,
         });
     }
     let ended = answer.end_offset <= wanted.offset;
@@ -283,6 +272,7 @@ mod tests {
             start_offset,
             end_offset,
             is_confirmed_leader,
+            stores_offset: false,
             batches: Vec::new(),
         }
     }
@@ -302,6 +292,7 @@ mod tests {
                 leader: node,
                 start_offset,
                 end_offset: 30,
+                is_stored: false,
             };
             let answer = answer(start_offset, 30, true);
             assert_eq!(verdict_of(&wanted(), node, &answer), Some(trimmed));

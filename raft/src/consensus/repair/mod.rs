@@ -5,7 +5,7 @@
 //! | a range of a sealed segment | votes and serves the rest; transfers leadership, and campaigns only if no other replica leads | the range is fetched, the segment rewritten and swapped in |
 //! | synced data of the active segment, or a whole segment | is down, but serves its intact data | fetched, then opened |
 //! | the same, but the leader never had it | down | truncated there: it was never committed |
-//! | the same, but the leader has trimmed it, or its start | down | reset to the leader's start offset |
+//! | the same, but the leader has deleted that segment | down | reset to the leader's start offset |
 //! | its end, and a leader has other entries there | closes | truncated where they diverge: see [`divergence`] |
 //! | both copies of the manifest | is down | takes the leader's, then opened |
 //! | a trimmed range of an only replica | as in the first two rows | replaced by a gap |
@@ -26,6 +26,7 @@ mod offline_replica;
 mod serve;
 pub(super) mod sources;
 mod stats;
+mod unverified;
 pub(crate) mod wire;
 
 use std::collections::{BTreeMap, HashMap};

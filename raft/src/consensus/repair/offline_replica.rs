@@ -4,6 +4,7 @@
 //! Invariants:
 //! * Raft does not run on such a replica, so it neither votes nor campaigns.
 //! * It is truncated or reset only on the answer of a leader that has just confirmed its leadership.
+//! * It is not reset while the leader has the damaged segment too, but can't read it. The leader may then need this log.
 //! * Its start moves to the leader's only after it has stored the leader's manifest.
 
 use std::sync::Arc;
@@ -60,18 +61,19 @@ impl DamagedLog {
         }
     }
 
-    /// Reads intact batches for another replica's repair. Blocks.
+    /// Reads intact batches for another replica's repair, on request also from `unverified` segments. Blocks.
     pub(crate) fn read(
         &self,
         from_offset: u64,
         max_bytes: u64,
+        unverified: bool,
     ) -> Result<Vec<RepairBatch>, String> {
         match self {
             Self::Unopened(rescue) => rescue
                 .read(from_offset, max_bytes)
                 .map_err(format_error_chain),
             Self::Opened(journal) => journal
-                .read_for_repair(from_offset, max_bytes)
+                .read_repair_batches(from_offset, max_bytes, unverified)
                 .map_err(format_error_chain),
         }
     }
@@ -279,11 +281,14 @@ impl Groups {
                     down.record_leader_start_offset(start_offset).await?;
                     return Ok(VerdictEffect::RangeTrimmed);
                 }
+                LeaderVerdict::Trimmed {
+                    is_stored: true, ..
+                }
+                | LeaderVerdict::Undecided => return Err(stuck.to_string()),
                 // No other replica has the range. Drain the journal before its files are reset or truncated below.
                 LeaderVerdict::Trimmed { .. } | LeaderVerdict::NeverCommitted { .. } => {
                     journal.drain().await.map_err(format_error_chain)?;
                 }
-                LeaderVerdict::Undecided => return Err(stuck.to_string()),
             }
         }
         match stuck.leader_verdict {
@@ -304,6 +309,7 @@ impl Groups {
                 leader,
                 start_offset,
                 end_offset,
+                is_stored: false,
             } => {
                 tracing::warn!(
                     group = down.group,
@@ -336,7 +342,7 @@ impl Groups {
                 .await?;
                 Ok(VerdictEffect::LogReplaced)
             }
-            LeaderVerdict::Undecided => Err(stuck.to_string()),
+            LeaderVerdict::Trimmed { .. } | LeaderVerdict::Undecided => Err(stuck.to_string()),
         }
     }
 

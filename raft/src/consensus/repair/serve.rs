@@ -18,6 +18,7 @@ use super::wire::{
 use crate::consensus::groups::Groups;
 use crate::consensus::snapshot::encode_snapshot;
 use crate::disk::offloaded;
+use crate::journal::ReadError;
 use crate::rpc::{Replier, status};
 
 /// The most batch bytes in one reply, unless a single batch is larger.
@@ -82,10 +83,11 @@ async fn read_log_reply(groups: &Groups, message: ReadLogMessage) -> Result<Vec<
     let (from, max) = (message.from_offset, message.max_bytes.min(MAX_REPLY_BYTES));
     if let Some(down) = groups.offline_replica(message.group) {
         let patient = down.damaged_log.clone();
-        let read = offloaded(down.owner.io(), move || patient.read(from, max)).await;
-        let pieces = read.map_err(|e| e.to_string())??;
+        let read = move || patient.read(from, max, message.unproved);
+        let pieces = offloaded(down.owner.io(), read).await;
+        let pieces = pieces.map_err(|e| e.to_string())??;
         let (start, end) = down.damaged_log.start_and_end_offset();
-        return Ok(encode_repair_reply(start, end, false, &pieces, None));
+        return Ok(encode_repair_reply(start..end, false, true, &pieces, None));
     }
     let group = groups.get(message.group);
     let group = group.ok_or_else(|| format!("group {} has no replica here", message.group))?;
@@ -99,18 +101,20 @@ async fn read_log_reply(groups: &Groups, message: ReadLogMessage) -> Result<Vec<
         group.journal().next_offset(),
     );
     let journal = Arc::clone(group.journal());
-    let read = offloaded(group.journal().io(), move || match message.unproved {
-        true => journal.read_unverified(from, max),
-        false => journal.read_for_repair(from, max),
-    })
-    .await;
-    let pieces = read.map_err(|e| e.to_string())?.unwrap_or_default();
+    let read = move || journal.read_repair_batches(from, max, message.unproved);
+    let read = offloaded(group.journal().io(), read).await;
+    let read = read.map_err(|e| e.to_string())?;
+    let is_outside = matches!(
+        read,
+        Err(ReadError::BelowStart { .. } | ReadError::AboveEnd { .. })
+    );
+    let pieces = read.unwrap_or_default();
     let leads = leads && group.is_leader();
     let manifest = (from == START_ONLY).then(|| group.journal().catalog());
     Ok(encode_repair_reply(
-        start,
-        end,
+        start..end,
         leads,
+        !is_outside,
         &pieces,
         manifest.as_deref(),
     ))

@@ -2,6 +2,8 @@
 //!
 //! A reply to [`ReadLogMessage`] is one envelope followed by the batches' bytes, so that the batches are not copied into it.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use imprint_proto::batch::{BatchError, StampedBatch};
 use imprint_proto::envelope::{self, EnvelopeError};
@@ -44,7 +46,7 @@ imprint_proto::envelope! {
     /// The reply to [`ReadLogMessage`]: the replica's offset range and the batches that follow. `leads` is true if the replica
     /// has just confirmed its leadership.
     #[derive(Clone, Debug, PartialEq)]
-    pub(crate) struct ReadLogReply: version 1, compat 0 {
+    pub(crate) struct ReadLogReply: version 2, compat 0 {
         start_offset: u64,
         end_offset: u64,
         leads: bool,
@@ -52,6 +54,9 @@ imprint_proto::envelope! {
         /// For a request at [`START_ONLY`]: the manifest, read after `start_offset`. Empty without history, as from older nodes.
         #[since(1)]
         manifest: Bytes = Bytes::new(),
+        /// Whether the requested offset is in one of its segments, trimmed or not. False from older nodes.
+        #[since(2)]
+        stores_offset: bool = false,
     }
 }
 
@@ -103,6 +108,7 @@ pub(crate) struct RepairReply {
     pub start_offset: u64,
     pub end_offset: u64,
     pub is_confirmed_leader: bool,
+    pub stores_offset: bool,
     pub batches: Vec<RepairBatch>,
     pub manifest: Catalog,
 }
@@ -122,16 +128,17 @@ pub(crate) enum RepairReplyError {
 
 /// Encodes a [`ReadLogReply`] and its batches as parts, without copying the batches.
 pub(crate) fn encode_repair_reply(
-    start_offset: u64,
-    end_offset: u64,
+    offsets: Range<u64>,
     leads: bool,
+    stores_offset: bool,
     pieces: &[RepairBatch],
     manifest: Option<&Catalog>,
 ) -> Vec<Bytes> {
     let head = ReadLogReply {
-        start_offset,
-        end_offset,
+        start_offset: offsets.start,
+        end_offset: offsets.end,
         leads,
+        stores_offset,
         pieces: pieces.iter().map(PieceWire::from).collect(),
         manifest: manifest.map(Catalog::encode).unwrap_or_default(),
     };
@@ -183,6 +190,7 @@ pub(crate) fn decode_repair_reply(
         start_offset: head.start_offset,
         end_offset: head.end_offset,
         is_confirmed_leader: head.leads,
+        stores_offset: head.stores_offset,
         batches: pieces,
         manifest: Catalog::decode(head.manifest)?,
     })

@@ -19,6 +19,7 @@ mod durability;
 mod foreign;
 mod history_files;
 mod lane;
+mod last_copies;
 mod leadership;
 mod links;
 mod lives;

@@ -253,8 +253,9 @@ async fn replicas_that_were_reset_elect_only_the_one_that_was_not() {
     for id in 1..=3 {
         if id > 1 {
             let suspects = &cluster.nodes[&id].groups.suspect_replicas;
+            // The third already has all that the leader had at its reset.
             suspects
-                .mark_suspect_before_reset(&io_on(&disks[&id]), GROUP, 2)
+                .mark_suspect_before_reset(&io_on(&disks[&id]), GROUP, 4 - id)
                 .unwrap();
         }
         cluster.stop(id).await;
@@ -264,6 +265,7 @@ async fn replicas_that_were_reset_elect_only_the_one_that_was_not() {
         if id == 1 {
             tokio::time::sleep(Duration::from_secs(20)).await;
             assert!(!replicas.values().any(|group| group.is_leader()));
+            assert!(cluster.nodes[&3].groups.suspect_replicas.is_suspect(GROUP));
         }
         disks[&id].crash(id, Loss::KeepAll);
         cluster

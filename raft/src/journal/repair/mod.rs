@@ -65,6 +65,20 @@ pub struct Wanted {
     pub upto_offset: u64,
 }
 
+/// The intact batches on both sides of the next range that a repair needs, within its segment.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Neighbours {
+    pub before: Option<Neighbour>,
+    pub after: Option<Neighbour>,
+}
+
+/// One offset of a batch, and its server time. No unrelated log has both.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Neighbour {
+    pub offset: u64,
+    pub stamp_us: u64,
+}
+
 /// Why a repair refused an offered batch. It can continue from [`Mend::wanted`].
 #[derive(Debug, thiserror::Error)]
 pub enum OfferError {
@@ -306,6 +320,32 @@ impl Mend {
             from: self.validator.expected_position().and_then(Result::ok),
             offset: self.validator.next_offset,
             upto_offset: next_run.min(self.validator.end_offset),
+        })
+    }
+
+    pub(crate) fn neighbours(&self) -> Neighbours {
+        let at = &self.validator;
+        let before = (at.next_offset > at.start_offset).then(|| Neighbour {
+            offset: at.next_offset - 1,
+            stamp_us: at.last_timestamp_us,
+        });
+        let after = self.valid_ranges_to_copy.front().map(|run| Neighbour {
+            offset: run.from_offset,
+            stamp_us: run.first_stamp_us,
+        });
+        Neighbours { before, after }
+    }
+
+    /// Whether the scan of the old file has found an intact batch under one of these marks.
+    fn reads_within(&self, marks: &[BadRange]) -> bool {
+        let copied = self.validator.start_offset..self.validator.next_offset;
+        let left = self.valid_ranges_to_copy.iter();
+        let mut intact = left
+            .map(|run| run.from_offset..run.to_offset)
+            .chain([copied]);
+        intact.any(|run| {
+            let mut marks = marks.iter();
+            marks.any(|mark| mark.from_offset.max(run.start) < mark.to_offset.min(run.end))
         })
     }
 

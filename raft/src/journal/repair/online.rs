@@ -94,7 +94,12 @@ impl Journal {
                 reuses_old_batches: marks.iter().all(|range| range.kind != DamageKind::Foreign),
             }
         };
-        Mend::begin(plan, Some(Arc::clone(self)))
+        let mend = Mend::begin(plan, Some(Arc::clone(self)))?;
+        if mend.reads_within(&marks) {
+            // A read error that has passed must not keep intact batches from the other replicas' repairs.
+            self.recheck_segment(base_offset);
+        }
+        Ok(mend)
     }
 
     /// The first segment that is marked as missing between the one at `base_offset` and `next`.
@@ -124,17 +129,9 @@ impl Journal {
         self.read_repair_batches(from_offset, max_bytes, false)
     }
 
-    /// As [`Journal::read_for_repair`], but also reads segments without a digest. For callers that compare several replicas'
-    /// answers.
-    pub(crate) fn read_unverified(
-        &self,
-        from_offset: u64,
-        max_bytes: u64,
-    ) -> Result<Vec<RepairBatch>, ReadError> {
-        self.read_repair_batches(from_offset, max_bytes, true)
-    }
-
-    fn read_repair_batches(
+    /// As [`Journal::read_for_repair`]. With `unproved` it also reads segments without a digest, for a caller that seeks other
+    /// evidence for their batches.
+    pub(crate) fn read_repair_batches(
         &self,
         from_offset: u64,
         max_bytes: u64,

@@ -190,6 +190,19 @@ test("a queue is reset in the same way", async (page) => {
   await hasTexts(column(card(page, "Partitions"), 3), ["0", "0"]);
 });
 
+test("a queue's reset counts the jobs that were finished out of order", async (page) => {
+  await cluster.run("topic create tasks");
+  await cluster.run("produce tasks", "1\n0\n0\n");
+  await cluster.run("group configure workers --backoff 1h");
+  const worker = cluster.spawn(IMPRINT, ["consume", "tasks", "--queue", "workers", "-n", "2", "--exec", 'exit "$(cat)"']);
+  await once(worker, "exit");
+  await open(page, "groups/workers");
+  for (const step of ["Reset offsets", "Review"]) await press(page, step);
+  await hasTexts(column(page.locator("dialog"), 2), ["Repeats 2 messages"]);
+  await cluster.run("group delete workers --yes");
+  await cluster.run("topic delete tasks --yes");
+});
+
 test("settings, addresses, transactions, users and rights are shown", async (page) => {
   await cluster.run("user token create viewer --label <b>ci</b>");
   const row = (/** @type {string} */ text) => page.locator("tr", { has: page.getByText(text, { exact: true }) }).locator("td");

@@ -7,8 +7,11 @@ use imprint_node::dev;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use kafka_protocol::messages::{ApiKey, GroupId, OffsetCommitRequest, RequestHeader, TopicName};
-use kafka_protocol::protocol::Encodable;
+use kafka_protocol::messages::offset_delete_request::OffsetDeleteRequestTopic;
+use kafka_protocol::messages::{
+    GroupId, OffsetCommitRequest, OffsetDeleteRequest, RequestHeader, TopicName,
+};
+use kafka_protocol::protocol::{Encodable, Request};
 use std::net::TcpStream;
 
 /// Commits an offset of `t/0` for the group `g`, without being a member. Returns whether that succeeded.
@@ -20,12 +23,28 @@ fn commit(kafka: &mut TcpStream, offset: i64) -> bool {
     let request = OffsetCommitRequest::default()
         .with_group_id(GroupId("g".into()))
         .with_topics(vec![topic]);
+    succeeds(kafka, 2, &request)
+}
+
+/// Deletes the offset of `t/0` of the group `g`. Returns whether that succeeded.
+fn delete_offset(kafka: &mut TcpStream) -> bool {
+    let topic = OffsetDeleteRequestTopic::default()
+        .with_name(TopicName("t".into()))
+        .with_partitions(vec![Default::default()]);
+    let request = OffsetDeleteRequest::default()
+        .with_group_id(GroupId("g".into()))
+        .with_topics(vec![topic]);
+    succeeds(kafka, 0, &request)
+}
+
+/// For a request whose response ends with its partition's error code.
+fn succeeds<R: Request>(kafka: &mut TcpStream, version: i16, request: &R) -> bool {
     let header = RequestHeader::default()
-        .with_request_api_key(ApiKey::OffsetCommit as i16)
-        .with_request_api_version(2);
+        .with_request_api_key(R::KEY)
+        .with_request_api_version(version);
     let mut bytes = Vec::new();
     header.encode(&mut bytes, 1).unwrap();
-    request.encode(&mut bytes, 2).unwrap();
+    request.encode(&mut bytes, version).unwrap();
     let mut length = u32::try_from(bytes.len()).unwrap().to_be_bytes();
     kafka.write_all(&[&length[..], &bytes].concat()).unwrap();
     kafka.read_exact(&mut length).unwrap();
@@ -55,6 +74,13 @@ fn failed_partitions_and_resets_by_kafka_tools_are_audited() {
     eventually!(blocking, "a commit", commit(&mut consumer, 71));
     assert!(commit(&mut consumer, 72) && commit(&mut tool, 73));
     until_logged(log.path(), "(\"t\", 0, 73)");
+    let mut member = imprint(&["consume", "t", "--group", "g"]);
+    member.args(["--server", &loopback(node.ports.client)]);
+    let mut member = member.stdout(Stdio::null()).spawn().unwrap();
+    eventually!(blocking, "a refusal", !delete_offset(&mut tool));
+    member.kill().unwrap();
+    member.wait().unwrap();
+    until_logged(log.path(), "PARTITION_OWNED");
 
     let log = std::fs::read_to_string(&log).unwrap();
     for (action, outcome) in [
@@ -66,6 +92,7 @@ fn failed_partitions_and_resets_by_kafka_tools_are_audited() {
             "OK",
         ),
         ("(\"t\", 0, 73)", "OK"),
+        ("DeleteOffsets {", "PARTITION_OWNED"),
     ] {
         let last = log.lines().rfind(|line| line.contains(action));
         assert!(

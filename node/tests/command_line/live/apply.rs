@@ -157,6 +157,8 @@ fn growth_that_moves_keys_is_named_and_needs_a_flag() {
         assert!(forced["warnings"][0].as_str().unwrap().contains(says));
         let add = format!("topic add-partitions {topic} --total 3");
         assert_reports(&live.run(&add, ""), 0, says);
+        let added = live.json(&format!("topic add-partitions {topic} --total 4"));
+        assert!(added["warnings"][0].as_str().unwrap().contains(says));
     }
     let both =
         json!([{ "name": "plain", "partitions": 2, "config": { "cleanup.policy": "compact" } }]);

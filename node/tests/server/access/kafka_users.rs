@@ -160,6 +160,17 @@ async fn set_quota(
     key: &'static str,
     value: Option<f64>,
 ) -> i16 {
+    let entries = vec![quota(kind, name, key, value)];
+    let request = AlterClientQuotasRequest::default().with_entries(entries);
+    wire.call(1, &request).await.entries[0].error_code
+}
+
+fn quota(
+    kind: &'static str,
+    name: Option<&str>,
+    key: &'static str,
+    value: Option<f64>,
+) -> EntryData {
     let entity = EntityData::default()
         .with_entity_type(kind.into())
         .with_entity_name(name.map(|name| name.to_owned().into()));
@@ -167,16 +178,25 @@ async fn set_quota(
         .with_key(key.into())
         .with_value(value.unwrap_or_default())
         .with_remove(value.is_none());
-    let entry = EntryData::default()
+    EntryData::default()
         .with_entity(vec![entity])
-        .with_ops(vec![op]);
-    wire.call(
-        1,
-        &AlterClientQuotasRequest::default().with_entries(vec![entry]),
-    )
-    .await
-    .entries[0]
-        .error_code
+        .with_ops(vec![op])
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn validating_quotas_answers_as_setting_them_does() {
+    let (_secured, mut admin) = start().await;
+    for (users, is_refused) in [(0..1_500, false), (1_500..3_000, true)] {
+        let entry = |n| quota("user", Some(&format!("u{n}")), WRITE, Some(1e6));
+        let request = AlterClientQuotasRequest::default().with_entries(users.map(entry).collect());
+        let validated = request.clone().with_validate_only(true);
+        let validated = admin.call(1, &validated).await;
+        assert_eq!(validated.entries[0].error_code != 0, is_refused);
+        assert_eq!(
+            validated.entries[0],
+            admin.call(1, &request).await.entries[0]
+        );
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -205,7 +205,7 @@ fn only_the_listed_files_extend_core() {
         "core/admin/dry_run.rs",
         "core/backup/mod.rs",
         "core/calls.rs",
-        "core/forwarded.rs",
+        "core/dispatch.rs",
         "core/front.rs",
         "core/hosted.rs",
         "core/mod.rs",

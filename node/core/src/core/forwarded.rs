@@ -1,45 +1,22 @@
-//! The typed senders and the dispatch of forwarded calls, made from the rows of `forward/calls.rs`.
+//! The senders of forwarded calls, one for each row of `forward/calls.rs`.
+//!
+//! A row's types belong to the part that serves it, which lies above this one. So a sender is generic over its row's [`Signature`],
+//! which [`super::dispatch`] implements. The compiler still checks each request and reply against the row.
 
-pub use super::admin::hashing::{HashProgress, HashQuery};
-use super::{
-    Core, PurgePartition, VerifyCopy,
-    fetch::locate::RecordTimeQuery,
-    mirrors::{MirrorReport, SealedEnd},
-    operations::{LeaderTransfer, activity::NodeActivity, survey::NodeReport, tracker::SyncReport},
-    queues::calls::{CoordinatorReply, QueueCall},
-    readers::{ReadersQuery, ReadersReply},
-    transactions::{AbortProducer, AbortProducerReply, calls::TransactionCall},
-    verifier::{Verified, VerifyTransaction},
-};
 use crate::{
-    backend::Replica,
-    failure::{Failure, Reason},
-    forward::{
-        ForwardReply,
-        calls::{Op, with_forwarded_calls},
-        ops::*,
-        wire::Forwarded,
-    },
-    request::context::CallContext,
-    retention::mirrored::{KafkaCountQuery, KafkaCounts},
-    tiering::probe::BucketProbe,
+    failure::Failure,
+    forward::calls::{Op, with_forwarded_calls},
 };
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use imprint_proto::{
-    envelope,
-    ids::{GroupId, NodeId},
-    v1,
-};
-use prost::Message;
-use std::{convert::Infallible, error::Error, fmt::Display, sync::Arc};
+use imprint_proto::ids::NodeId;
+use std::error::Error;
 
 /// A request for the router to forward. It is encoded only if it leaves this node.
 pub struct Call<'a, Request, Reply> {
     pub op: Op,
     request: Source<'a, Request>,
     encode: fn(&Request) -> Bytes,
-    decode: fn(Bytes) -> Result<Reply, Box<dyn Error>>,
+    decode: Decode<Reply>,
     /// The failure for a node's reply that can't be decoded; `INTERNAL` by default.
     pub unreadable: fn(NodeId, &dyn Error) -> Failure,
 }
@@ -69,85 +46,36 @@ impl<'a, Request> From<&'a Request> for Source<'a, Request> {
     }
 }
 
-/// A function that encodes or decodes a body.
-#[rustfmt::skip]
-macro_rules! codec {
-    (encode proto) => { |value| Message::encode_to_vec(value).into() };
-    (decode proto) => { Message::decode };
-    (encode envelope) => { envelope::encode };
-    (decode envelope) => { envelope::decode };
-    (encode raw) => { Bytes::clone };
-    (decode raw) => { Ok::<_, Infallible> };
-    (encode empty) => { |_| Bytes::new() };
-    (decode empty) => { |_| Ok::<_, Infallible>(()) };
+/// The row with this number.
+pub struct Row<const NUMBER: u32>;
+
+/// The types and codecs of a [`Row`].
+pub trait Signature {
+    type Request;
+    type Reply;
+    const ENCODE: fn(&Self::Request) -> Bytes;
+    const DECODE: Decode<Self::Reply>;
 }
 
-macro_rules! check_rights {
-    (none, $($unused:tt)*) => {};
-    (request, $core:ident, $r:expr, $context:ident) => {
-        $core.logins.check_forwarded(&$r, $context).await?
-    };
-    ($other:ident, $core:ident, $r:expr, $context:ident) => {
-        check_rights!(request, $core, v1::$other::default(), $context)
-    };
-}
+pub type Decode<Reply> = fn(Bytes) -> Result<Reply, Box<dyn Error>>;
+type RequestOf<const NUMBER: u32> = <Row<NUMBER> as Signature>::Request;
+type ReplyOf<const NUMBER: u32> = <Row<NUMBER> as Signature>::Reply;
 
-macro_rules! implement {
-    ($core:ident, $r:ident, $context:ident: $($section:ident {$(
-        $(#[$doc:meta])* $op:ident = $number:literal, $label:ident($request_codec:ident $request:ty => $reply_codec:ident $reply:ty)
-            { $handler:expr, rights $rights:ident }
-    )*})*) => {
-        $($($(#[$doc])* pub fn $label<'a>(request: impl Into<Source<'a, $request>>) -> Call<'a, $request, $reply> {
+macro_rules! senders {
+    ($($variable:ident),*: $($section:ident {$(
+        $(#[$doc:meta])* $op:ident = $number:literal, $label:ident $types:tt $handler:tt
+    )*})*) => {$($(
+        $(#[$doc])*
+        pub fn $label<'a>(request: impl Into<Source<'a, RequestOf<$number>>>) -> Call<'a, RequestOf<$number>, ReplyOf<$number>> {
             Call {
                 op: Op::$op,
                 request: request.into(),
-                encode: codec!(encode $request_codec),
-                decode: |body| codec!(decode $reply_codec)(body).map_err(Box::from),
+                encode: Row::<$number>::ENCODE,
+                decode: Row::<$number>::DECODE,
                 unreadable: |_, error| Failure::internal(error),
             }
-        })*)*
-
-        #[allow(unused_variables, reason = "no handler reads an empty request")]
-        async fn dispatch($core: &Core, op: Op, body: Bytes, $context: &CallContext) -> Result<Bytes, Failure> {
-            let unreadable = |error: &dyn Display| Failure::internal(format!("a forwarded {} can't be read: {error}", op.label()));
-            match op {$($(Op::$op => {
-                let $r: $request = codec!(decode $request_codec)(body).map_err(|error| unreadable(&error))?;
-                check_rights!($rights, $core, $r, $context);
-                let reply: $reply = $handler;
-                Ok(codec!(encode $reply_codec)(&reply))
-            })*)*}
         }
-    };
+    )*)*};
 }
 
-with_forwarded_calls!(implement);
-
-fn replica(core: &Core, partition_id: u64) -> Result<Arc<dyn Replica>, Failure> {
-    core.node.open_replica(GroupId(partition_id))
-}
-
-impl Core {
-    /// Serves a request that another node forwarded, and returns the encoded reply in parts.
-    #[doc(hidden)]
-    pub fn serve_forwarded(self: Arc<Self>, request: Forwarded) -> BoxFuture<'static, Vec<Bytes>> {
-        Box::pin(self.reply_to(request))
-    }
-
-    async fn reply_to(self: Arc<Self>, request: Forwarded) -> Vec<Bytes> {
-        let node = self.node.node_id();
-        let result = match request.op {
-            Some(op) if request.context.left().is_zero() => {
-                let op = op.label();
-                let message =
-                    format!("the deadline passed before node {node} handled a forwarded {op}");
-                Err(Failure::new(Reason::DeadlineExceeded, message))
-            }
-            Some(op) => dispatch(&self, op, request.body, &request.context).await,
-            None => {
-                let message = format!("node {node} does not support this operation");
-                Err(Failure::new(Reason::Unsupported, message))
-            }
-        };
-        ForwardReply(result).encode()
-    }
-}
+with_forwarded_calls!(senders);

@@ -22,6 +22,7 @@ pub mod configs;
 mod control;
 pub mod coordinator;
 mod disk_guard;
+mod dispatch;
 pub(crate) mod duties;
 mod fetch;
 pub mod forwarded;
@@ -45,7 +46,10 @@ mod streams;
 pub mod transactions;
 mod verifier;
 
-pub use admin::objects::{PurgePartition, VerifyCopy};
+pub use admin::{
+    hashing::{HashProgress, HashQuery},
+    objects::{PurgePartition, VerifyCopy},
+};
 pub use fetch::{
     expand::Form,
     locate::{Located, Lookup},

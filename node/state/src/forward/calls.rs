@@ -8,7 +8,7 @@
 //! * `rights` are checked again before the handler runs: those of the `request` in `core/calls.rs`, those of another request
 //!   type there, or `none`.
 //!
-//! `core/forwarded.rs` makes the dispatch and the senders from the rows, and imports their types.
+//! `core/forwarded.rs` makes the senders from the rows. `core/dispatch.rs` makes the dispatch, and imports their types.
 
 /// Passes the table to a macro. The `released` rows form a public enum, so new rows are `internal`.
 #[macro_export]

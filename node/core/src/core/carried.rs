@@ -4,7 +4,7 @@
 //! bring all of the group's configs, whatever their names, and each that stays behind is an *omission* that they report. A value that was
 //! set here is never replaced. The dead letters stay behind on their own, without holding up the rest.
 
-use super::{control::Control, queues::Queues};
+use super::control::Control;
 use crate::{
     controller::{
         ControllerState,
@@ -245,25 +245,6 @@ impl Control {
             }
         }
         Ok(())
-    }
-}
-
-impl Queues {
-    /// Makes the planned edits, by group. The caller becomes responsible for the dead letters that they direct.
-    pub(in crate::core) async fn carry(
-        &self,
-        planned: impl IntoIterator<Item = (String, Carried)>,
-        context: &CallContext,
-    ) -> Result<(), Failure> {
-        let mut change = ChangeConfigs::default();
-        change
-            .groups
-            .extend(planned.into_iter().map(|(group, one)| (group, one.edits)));
-        change.groups.retain(|_, edits| !edits.is_empty());
-        match change.groups.is_empty() {
-            true => Ok(()),
-            false => Box::pin(self.change_configs(change, context)).await,
-        }
     }
 }
 

@@ -7,10 +7,15 @@ use crate::{
     controller::{ControllerState, configs::ChangeConfigs},
     failure::Failure,
     metrics::Metrics,
+    permits::Budget,
     request::context::{CallContext, Caller},
 };
-use imprint_proto::{ids::NodeId, v1};
+use imprint_proto::{
+    ids::{GroupId, NodeId},
+    v1,
+};
 use std::sync::Arc;
+use tokio::sync::watch;
 
 impl Core {
     /// Reads batches under the caller's rights and quota, and leaves them in the buffers that they were read into.
@@ -193,5 +198,59 @@ impl Core {
     /// Whether a write through this node would work now, else why not.
     pub fn readiness(&self) -> Result<(), String> {
         self.health.readiness()
+    }
+
+    /// Turns true when the node stops.
+    #[doc(hidden)]
+    pub fn stopping(&self) -> watch::Receiver<bool> {
+        self.node.stopping()
+    }
+
+    /// Waits until this node has applied what the controller had committed before the call.
+    pub(crate) async fn catch_up_with_controller(
+        &self,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        self.node.check_formed()?;
+        self.router.catch_up_with_controller(context).await
+    }
+
+    /// Drops the cached state of a deleted partition.
+    #[doc(hidden)]
+    pub fn forget(&self, group: GroupId) {
+        self.produce.budgets.forget(group.0);
+        self.fetch.times.forget(group);
+        self.retention.forget(group);
+        self.router.forget(group);
+        self.parts.shards.forget(group);
+    }
+
+    /// Drops the cached state of all deleted partitions: those without a replica here, and what a late task has put back.
+    pub(crate) fn forget_remote(&self, was_deleted: impl Fn(GroupId) -> bool) {
+        self.produce.budgets.retain(|id| !was_deleted(GroupId(id)));
+        self.fetch.times.retain(|group| !was_deleted(group));
+        self.retention.retain(|group| !was_deleted(group));
+        self.router.retain_hints(|group| !was_deleted(group));
+    }
+
+    /// Bytes of batches that are being appended through this node.
+    pub fn append_bytes_in_flight(&self) -> u64 {
+        self.produce.budgets.used()
+    }
+
+    /// Bytes of batches that are being read or on their way to clients.
+    pub fn read_bytes_in_flight(&self) -> u64 {
+        self.fetch.read_budget.used()
+    }
+
+    /// The most that one read has needed beyond half of `limits.read_bytes`. Such a read waits only for that half, so the bytes in
+    /// flight can pass the limit by this much.
+    pub fn largest_read_excess(&self) -> u64 {
+        self.fetch.read_budget.largest_excess()
+    }
+
+    #[doc(hidden)]
+    pub fn lent_budget(&self) -> Arc<Budget> {
+        Arc::clone(&self.fetch.lent_budget)
     }
 }

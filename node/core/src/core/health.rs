@@ -3,7 +3,6 @@
 pub(super) mod capacity;
 mod mirrors;
 mod queues;
-pub(super) mod runtime;
 mod tiering;
 
 pub(super) use tiering::upload_problem;

@@ -1,6 +1,8 @@
 //! The local node: its identity, limits and replicas, and its view of the cluster. Nothing here calls another node.
 
+pub(super) mod mirror_board;
 pub(crate) mod read_limits;
+mod runtime_delays;
 
 use super::{CONTROLLER, CoreParts, access::Access, batch_size::BatchSizes};
 use crate::{
@@ -39,10 +41,10 @@ pub struct LocalNode {
     pub access: Access,
     pub(crate) duties: super::duties::Board,
     pub tiering: crate::tiering::Board,
-    pub mirrors: super::mirrors::Board,
+    pub mirrors: mirror_board::Board,
     pub turns: Turns,
     pub(crate) read_limits: ReadLimits,
-    pub runtime_delays: super::health::runtime::RuntimeDelays,
+    pub runtime_delays: runtime_delays::RuntimeDelays,
     metrics: Arc<Metrics>,
     pub(super) replicas: Arc<dyn Replicas>,
     pub(super) cluster: Arc<dyn ClusterView>,

@@ -15,6 +15,7 @@
 pub mod access;
 mod admin;
 mod backup;
+mod base;
 pub mod batch_size;
 pub mod calls;
 mod carried;
@@ -26,6 +27,7 @@ mod dispatch;
 pub(crate) mod duties;
 mod fetch;
 pub mod forwarded;
+mod found;
 mod front;
 mod health;
 mod hosted;
@@ -33,6 +35,7 @@ mod local;
 pub mod membership;
 pub mod mirrors;
 pub mod operations;
+mod parts;
 mod produce;
 pub mod queues;
 mod reach;
@@ -52,17 +55,21 @@ pub use admin::{
 };
 pub use fetch::{
     expand::Form,
-    locate::{Located, Lookup},
+    locate::{Located, Lookup, RecordTimeQuery},
     multi::{Cursor, ReadLimits, Sink},
 };
 pub use fetch::{poll::Polled, poll_stream::PolledOne};
+pub use found::Found;
 pub use hosted::Hosted;
+pub use local::LocalNode;
+pub use parts::{CONTROLLER, CoreParts, batch_limits, founders};
 pub use produce::{
     pipeline::{Pipeline, Submission},
     text::Draft,
 };
+pub(crate) use routing::catch_up::Confirmed;
 pub use routing::{
-    lookup::{Found, all_partitions, partition_in},
+    lookup::{all_partitions, partition_in},
     query::ask_each,
 };
 pub use streams::Items;
@@ -73,65 +80,17 @@ mod fake;
 #[cfg(test)]
 mod tests;
 
-pub use fetch::locate::RecordTimeQuery;
-
-use crate::{
-    backend::{ClusterView, Peers, Replicas},
-    compaction::Board,
-    config::{Limits, NodeConfig, Settings},
-    consumer_groups::Shards,
-    controller::ControllerState,
-    disk_space::RoomBoard,
-    metrics::Metrics,
-    retention::RetentionState,
-    version::VersionBoard,
-};
+use crate::{compaction::Board, config::Settings, retention::RetentionState};
 use admin::Admin;
+use base::Base;
 use control::Control;
 use coordinator::Coordinator;
 use disk_guard::DiskGuard;
 use fetch::Fetch;
 use health::Health;
-use imprint_proto::{
-    ids::{GroupId, NodeId},
-    limits::BatchLimits,
-};
-use imprint_raft::seams::{Clock, Entropy};
-pub use local::LocalNode;
 use produce::Produce;
 use routing::Router;
-pub(crate) use routing::catch_up::Confirmed;
-use std::sync::{Arc, atomic::AtomicBool};
-use tokio::sync::watch;
-
-/// The Raft group that holds the controller's state.
-pub const CONTROLLER: GroupId = GroupId(0);
-
-/// The dependencies of [`Core`].
-pub struct CoreParts {
-    pub node_id: NodeId,
-    pub limits: Limits,
-    /// For topics that don't set their own.
-    pub segment_bytes: u64,
-    /// Nodes that form the cluster; topics wait until all have registered.
-    pub founders: usize,
-    pub replicas: Arc<dyn Replicas>,
-    pub peers: Arc<dyn Peers>,
-    pub cluster: Arc<dyn ClusterView>,
-    pub controller: watch::Receiver<Arc<ControllerState>>,
-    pub clock: Arc<dyn Clock>,
-    pub entropy: Arc<dyn Entropy>,
-    pub metrics: Arc<Metrics>,
-    /// The logical versions that nodes run.
-    pub versions: Arc<VersionBoard>,
-    /// The disk space of every node.
-    pub room: Arc<RoomBoard>,
-    /// The state of the internal topics that have replicas here.
-    pub shards: Arc<Shards>,
-    /// Partitions may remember producers whose ids the controller would give out again: all nodes may have been put back from copies,
-    /// made one after the other.
-    pub ids_may_repeat: AtomicBool,
-}
+use std::sync::Arc;
 
 /// The front of request handling; one per node.
 pub struct Core {
@@ -171,14 +130,6 @@ pub struct Core {
     pub mirrors: Arc<mirrors::Mirrors>,
     #[doc(hidden)]
     pub schemas: Arc<schemas::Schemas>,
-}
-
-/// The dependencies that most services share.
-struct Base<'a> {
-    parts: &'a CoreParts,
-    node: &'a Arc<LocalNode>,
-    router: &'a Arc<Router>,
-    control: &'a Arc<Control>,
 }
 
 impl Core {
@@ -238,71 +189,4 @@ impl Core {
             parts,
         })
     }
-
-    /// Turns true when the node stops.
-    #[doc(hidden)]
-    pub fn stopping(&self) -> watch::Receiver<bool> {
-        self.node.stopping()
-    }
-
-    /// Waits until this node has applied what the controller had committed before the call.
-    pub(crate) async fn catch_up_with_controller(
-        &self,
-        context: &crate::request::context::CallContext,
-    ) -> Result<(), crate::failure::Failure> {
-        self.node.check_formed()?;
-        self.router.catch_up_with_controller(context).await
-    }
-
-    /// Drops the cached state of a deleted partition.
-    #[doc(hidden)]
-    pub fn forget(&self, group: GroupId) {
-        self.produce.budgets.forget(group.0);
-        self.fetch.times.forget(group);
-        self.retention.forget(group);
-        self.router.forget(group);
-        self.parts.shards.forget(group);
-    }
-
-    /// Drops the cached state of all deleted partitions: those without a replica here, and what a late task has put back.
-    pub(crate) fn forget_remote(&self, was_deleted: impl Fn(GroupId) -> bool) {
-        self.produce.budgets.retain(|id| !was_deleted(GroupId(id)));
-        self.fetch.times.retain(|group| !was_deleted(group));
-        self.retention.retain(|group| !was_deleted(group));
-        self.router.retain_hints(|group| !was_deleted(group));
-    }
-
-    /// Bytes of batches that are being appended through this node.
-    pub fn append_bytes_in_flight(&self) -> u64 {
-        self.produce.budgets.used()
-    }
-
-    /// Bytes of batches that are being read or on their way to clients.
-    pub fn read_bytes_in_flight(&self) -> u64 {
-        self.fetch.read_budget.used()
-    }
-
-    /// The most that one read has needed beyond half of `limits.read_bytes`. Such a read waits only for that half, so the bytes in
-    /// flight can pass the limit by this much.
-    pub fn largest_read_excess(&self) -> u64 {
-        self.fetch.read_budget.largest_excess()
-    }
-
-    #[doc(hidden)]
-    pub fn lent_budget(&self) -> Arc<crate::permits::Budget> {
-        Arc::clone(&self.fetch.lent_budget)
-    }
-}
-
-/// The limits that batches are checked against on a node with this configuration.
-pub fn batch_limits(limits: &Limits) -> BatchLimits {
-    BatchLimits {
-        max_batch_bytes: limits.max_batch_bytes,
-        ..BatchLimits::default()
-    }
-}
-
-/// The settings that a node's configuration gives to [`CoreParts`].
-pub fn founders(config: &NodeConfig) -> usize {
-    config.seeds.len()
 }

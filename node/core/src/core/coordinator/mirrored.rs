@@ -6,13 +6,25 @@ use crate::{
         GROUPS_TOPIC,
         mirrored::{FollowGroup, MirrorOffsets},
     },
-    core::{ask_each, mirrors::StoreMode, routing::lookup::partitions_of},
+    core::{ask_each, routing::lookup::partitions_of},
     failure::{Failure, Reason},
     request::context::CallContext,
     support::btree,
 };
 use imprint_proto::v1;
 use std::sync::Arc;
+
+/// How a group's offsets are stored; see [`MirrorOffsets`].
+#[derive(Clone, Copy)]
+pub(in crate::core) struct StoreMode {
+    pub order: u64,
+    pub is_move: bool,
+    pub overwrites: bool,
+    /// Copies follow resets and deletions, which needs logical version 6.
+    pub has_safeguards: bool,
+    /// The positions don't tell whether a queue is ordered, so it stays as it is.
+    pub keeps_key_order: bool,
+}
 
 impl Coordinator {
     pub(crate) async fn mirror_offsets(

@@ -37,6 +37,7 @@ pub(crate) use consumer::Reconciled;
 pub(crate) use seek::Seek;
 pub(crate) use share::ShareWorker;
 
+pub(in crate::core) use mirrored::StoreMode;
 pub(in crate::core) use offsets::OFFSETS_PER_COMMAND;
 
 use super::{

@@ -1,7 +1,7 @@
 //! Stores the source's group offsets, once the mirrors have the records that those groups have read and written.
 
 use super::{
-    MirrorReport, Mirrors,
+    MirrorReport, Mirrors, StoreMode,
     groups::{CopiedGroup, GroupPositions},
     node_context,
 };
@@ -27,18 +27,6 @@ const OFFSET_BYTES: usize = 64;
 
 /// By topic name, a mirror and the offset that each of its partitions has to reach.
 pub(super) type EndOffsets = BTreeMap<String, (MirrorName, Vec<u64>)>;
-
-/// How a group's offsets are stored; see [`MirrorOffsets`].
-#[derive(Clone, Copy)]
-pub(in crate::core) struct StoreMode {
-    pub order: u64,
-    pub is_move: bool,
-    pub overwrites: bool,
-    /// Copies follow resets and deletions, which needs logical version 6.
-    pub has_safeguards: bool,
-    /// The positions don't tell whether a queue is ordered, so it stays as it is.
-    pub keeps_key_order: bool,
-}
 
 /// Describes the first partition that has not reached its offset in `ends`, with the reason if its leader knows one.
 pub(super) fn first_behind(

@@ -4,9 +4,7 @@
 //! can store nothing twice or out of place. The next fetch runs while the batches before it are being committed.
 
 use super::{
-    Mirrors,
-    board::Slot,
-    micros, node_context,
+    Mirrors, micros, node_context,
     small_batches::BatchSizes,
     sources::{SourceClient, unavailable},
     walk::{SOURCE_IS_SHORTER, Walk, WalkError, rules},
@@ -22,7 +20,7 @@ use crate::{
         leader::{confirm_leader, propose_failure, read_failure, transaction_failure},
         lookup::Found,
     },
-    core::{disk_guard::Allowance, duties::Deletion},
+    core::{disk_guard::Allowance, duties::Deletion, local::mirror_board::Slot},
     failure::{Failure, Reason},
     permits::{Permit, Wanted},
 };

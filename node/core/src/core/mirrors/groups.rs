@@ -1,6 +1,6 @@
 //! Reads the groups on both sides, and finds the copies that the source no longer has.
 
-use super::{Mirrors, checkpoint::StoreMode, contains_topic, node_context, sync::with_deadline};
+use super::{Mirrors, StoreMode, contains_topic, node_context, sync::with_deadline};
 use crate::{
     controller::mirrors::topics::MirrorName, failure::Failure, queues::Queue,
     request::context::CallContext, support::btree, version::SOURCE_GROUPS,

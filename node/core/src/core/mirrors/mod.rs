@@ -9,7 +9,6 @@
 
 mod access;
 mod admin;
-mod board;
 mod checkpoint;
 mod copier;
 mod follow_groups;
@@ -35,17 +34,15 @@ mod verify;
 mod visible;
 mod walk;
 
-pub(crate) use board::Board;
-pub use board::{LinkNotes, MirrorReport, Progress};
+pub use super::local::mirror_board::{LinkNotes, MirrorReport, Progress};
 pub use switch::SealedEnd;
 
-pub(in crate::core) use checkpoint::StoreMode;
 pub(in crate::core) use verdict::problems;
 
 use super::{
     Base, CONTROLLER,
     control::Control,
-    coordinator::Coordinator,
+    coordinator::{Coordinator, StoreMode},
     disk_guard::DiskGuard,
     fetch::Fetch,
     local::LocalNode,

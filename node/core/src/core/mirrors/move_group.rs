@@ -1,8 +1,8 @@
 //! Moves a group over from the source.
 
 use super::{
-    Mirrors,
-    checkpoint::{EndOffsets, StoreMode},
+    Mirrors, StoreMode,
+    checkpoint::EndOffsets,
     groups::{CopiedGroup, Purpose},
     select_of_one_link,
     switch::{WAIT_PAUSE, ends_of},

@@ -31,10 +31,29 @@ const NAMING_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_NAME_BYTES: usize = 200;
 const MAX_LISTED: usize = 10;
 
-pub(super) fn describe(name: &str) -> String {
+fn describe(name: &str) -> String {
     match name {
         "" => "a transaction".to_owned(),
         name => format!("transaction {name}"),
+    }
+}
+
+impl MirrorReport {
+    /// Gives each partition that only waits for a lasting transaction that as its problem.
+    pub(super) fn name_transactions(&mut self) {
+        for (id, progress) in &mut self.partitions {
+            if let Some(first) = progress
+                .lasting_from()
+                .filter(|_| progress.is_held() && progress.problem.is_empty())
+            {
+                let name = self
+                    .links
+                    .values()
+                    .find_map(|notes| notes.transactions.get(&(*id, first)));
+                let name = describe(name.map_or("", String::as_str));
+                progress.problem = format!("{name} is open at the source from offset {first}");
+            }
+        }
     }
 }
 

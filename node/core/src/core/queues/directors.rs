@@ -10,7 +10,7 @@ use crate::{
         ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, Definition, SHARE_DELAY, directs,
         directs_dead_letters, record_delay_start,
     },
-    core::{access::Rule, local::LocalNode},
+    core::{access::Rule, carried::Carried, local::LocalNode},
     failure::Failure,
     queues::SetOrder,
     request::context::CallContext,
@@ -84,6 +84,23 @@ impl Queues {
             .mutate_or_preview(change, true, context)
             .await
             .map(drop)
+    }
+
+    /// Makes the planned edits, by group. The caller becomes responsible for the dead letters that they direct.
+    pub(in crate::core) async fn carry(
+        &self,
+        planned: impl IntoIterator<Item = (String, Carried)>,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let mut change = ChangeConfigs::default();
+        change
+            .groups
+            .extend(planned.into_iter().map(|(group, one)| (group, one.edits)));
+        change.groups.retain(|_, edits| !edits.is_empty());
+        match change.groups.is_empty() {
+            true => Ok(()),
+            false => Box::pin(self.change_configs(change, context)).await,
+        }
     }
 
     /// Returns the changes of order that are to follow.

@@ -4,7 +4,7 @@ use super::{Queues, backup::exported};
 use crate::{
     consumer_groups::mirrored::{STALE, reads_own_topic},
     controller::{QUEUES_TOPIC, mirrors::topics::MirrorName},
-    core::{Found, ask_each, mirrors::StoreMode, routing::lookup::partitions_of},
+    core::{Found, ask_each, coordinator::StoreMode, routing::lookup::partitions_of},
     failure::{Failure, Reason},
     queues::{DeleteQueue, PutQueue, Queue, QueueChange, QueueEdit},
     request::context::CallContext,

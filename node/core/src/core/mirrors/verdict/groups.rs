@@ -5,8 +5,8 @@ use crate::{
     consumer_groups::classic::consumer_protocol,
     controller::{ControllerState, mirrors::topics::MirrorName},
     core::mirrors::{
-        MirrorReport, Mirrors,
-        checkpoint::{EndOffsets, StoreMode, first_behind},
+        MirrorReport, Mirrors, StoreMode,
+        checkpoint::{EndOffsets, first_behind},
         contains_topic,
     },
     failure::Failure,

@@ -23,7 +23,6 @@ mod topics;
 pub(super) use finding::{Code, Effect, Finding, Step, Subject};
 pub(super) use groups::{left_out, not_reached, running_here};
 pub(super) use ruling::Verdict;
-pub(super) use seen::Seen;
 pub(super) use source::{Look, SourceFacts, unchecked};
 
 use super::{MirrorReport, Mirrors, groups::LocalGroups};

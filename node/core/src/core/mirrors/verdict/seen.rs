@@ -10,12 +10,12 @@ use crate::{
     controller::ControllerState,
     core::{
         CONTROLLER, forwarded,
+        local::mirror_board::Seen,
         mirrors::{MirrorReport, Mirrors, groups::CopiedGroup, node_context, sync::SkippedTopics},
         routing::query::questions,
     },
     retention::format,
 };
-use bytes::Bytes;
 use imprint_mirror::{LogEnd, LogEnds, Survey};
 use imprint_proto::v1;
 use prost::Message;
@@ -25,29 +25,6 @@ use tokio::time::{Instant, sleep};
 /// A broker that is down must not hold up the link's task.
 const LOG_ENDS_TIMEOUT: Duration = Duration::from_secs(1);
 const COPY_AGAIN_AFTER: Duration = Duration::from_secs(1);
-
-#[derive(Debug)]
-pub(in crate::core::mirrors) struct Seen {
-    /// The link's first producer id, since a name can be used again.
-    pub link_id: u64,
-    at: Instant,
-    /// In a copy, it has the look's age at `at`.
-    verdict: v1::SwitchVerdict,
-    log_ends: LogEnds,
-}
-
-impl Seen {
-    pub fn encode(&self) -> Bytes {
-        let since_ms = u64::try_from(self.at.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let source_age_ms = Some(since_ms.saturating_add(self.verdict.source_age_ms()));
-        v1::SwitchVerdict {
-            source_age_ms,
-            ..self.verdict.clone()
-        }
-        .encode_to_vec()
-        .into()
-    }
-}
 
 /// A high watermark always trails a log that is written, and one answer can fail. So only what two rounds show counts.
 pub(super) fn lasting(before: Option<&LogEnds>, now: &LogEnds) -> LogEnds {

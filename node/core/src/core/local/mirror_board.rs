@@ -1,14 +1,15 @@
 //! The state of this node's copiers and link tasks, for status, health and metrics.
 
-use super::{transactions::describe, verdict::Seen};
+use super::LocalNode;
 use crate::{
     controller::{ControllerState, settings::Settings},
-    core::{CONTROLLER, LocalNode},
+    core::CONTROLLER,
 };
 use bytes::Bytes;
-use imprint_mirror::Fetched;
-use imprint_proto::{envelope, ids::GroupId};
+use imprint_mirror::{Fetched, LogEnds};
+use imprint_proto::{envelope, ids::GroupId, v1};
 use parking_lot::Mutex;
+use prost::Message;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
@@ -25,19 +26,19 @@ pub struct Board {
     /// By link, while this node leads the controller.
     pub notes: Mutex<BTreeMap<String, LinkNotes>>,
     /// By link, on every node.
-    pub(super) seen: Mutex<BTreeMap<String, Seen>>,
+    pub(in crate::core) seen: Mutex<BTreeMap<String, Seen>>,
 }
 
 /// The state that a partition's copier shares with reports and promotions.
 #[derive(Debug, Default)]
-pub(super) struct Slot {
+pub(in crate::core) struct Slot {
     /// Held from the check that the mirror may append until the outcome of those appends.
     pub appending: tokio::sync::Mutex<()>,
     pub status: Mutex<CopyStatus>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct CopyStatus {
+pub(in crate::core) struct CopyStatus {
     /// The source's last high watermark.
     source_end: Option<u64>,
     /// While a transaction is open at the source: its last stable offset, and when that was first seen.
@@ -61,6 +62,30 @@ impl CopyStatus {
         self.is_lasting = self
             .held_at
             .is_some_and(|(_, since)| since.elapsed() >= LASTING);
+    }
+}
+
+/// The findings from the last look of a link's task at the source.
+#[derive(Debug)]
+pub(in crate::core) struct Seen {
+    /// The link's first producer id, since a name can be used again.
+    pub link_id: u64,
+    pub at: Instant,
+    /// In a copy, it has the look's age at `at`.
+    pub verdict: v1::SwitchVerdict,
+    pub log_ends: LogEnds,
+}
+
+impl Seen {
+    fn encode(&self) -> Bytes {
+        let since_ms = millis_since(self.at);
+        let source_age_ms = Some(since_ms.saturating_add(self.verdict.source_age_ms()));
+        v1::SwitchVerdict {
+            source_age_ms,
+            ..self.verdict.clone()
+        }
+        .encode_to_vec()
+        .into()
     }
 }
 
@@ -122,7 +147,7 @@ fn millis_since(at: Instant) -> u64 {
 
 impl MirrorReport {
     /// A mirror's withheld settings, except those that were accepted or overridden since the last survey.
-    pub(super) fn withheld(&self, state: &ControllerState, topic: &str) -> Settings {
+    pub(in crate::core) fn withheld(&self, state: &ControllerState, topic: &str) -> Settings {
         let withheld = || {
             let topic = state.topics.get(topic)?;
             let mirror = state.sections.mirrors.unpromoted(topic)?;
@@ -138,14 +163,18 @@ impl MirrorReport {
     }
 
     /// All the source's changes of a mirror's settings that wait for `mirror accept`.
-    pub(super) fn waiting_settings(&self, state: &ControllerState, topic: &str) -> Settings {
+    pub(in crate::core) fn waiting_settings(
+        &self,
+        state: &ControllerState,
+        topic: &str,
+    ) -> Settings {
         let mut waiting = state.pending_settings(topic);
         waiting.extend(self.withheld(state, topic));
         waiting
     }
 
     /// A partition's progress. The link's survey may know of records that its leader can't fetch.
-    pub(super) fn progress(&self, link: &str, partition_id: u64) -> Option<Progress> {
+    pub(in crate::core) fn progress(&self, link: &str, partition_id: u64) -> Option<Progress> {
         let progress = self.partitions.get(&partition_id)?;
         let notes = self.links.get(link);
         let surveyed = notes.and_then(|notes| notes.source_ends.get(&partition_id));
@@ -153,23 +182,6 @@ impl MirrorReport {
             source_end: progress.source_end.max(surveyed.copied()),
             ..progress.clone()
         })
-    }
-
-    /// Gives each partition that only waits for a lasting transaction that as its problem.
-    pub(super) fn name_transactions(&mut self) {
-        for (id, progress) in &mut self.partitions {
-            if let Some(first) = progress
-                .lasting_from()
-                .filter(|_| progress.is_held() && progress.problem.is_empty())
-            {
-                let name = self
-                    .links
-                    .values()
-                    .find_map(|notes| notes.transactions.get(&(*id, first)));
-                let name = describe(name.map_or("", String::as_str));
-                progress.problem = format!("{name} is open at the source from offset {first}");
-            }
-        }
     }
 }
 
@@ -195,7 +207,7 @@ impl Progress {
 }
 
 impl Board {
-    pub(super) fn slot(&self, partition_id: u64) -> Arc<Slot> {
+    pub(in crate::core) fn slot(&self, partition_id: u64) -> Arc<Slot> {
         Arc::clone(self.slots.lock().entry(partition_id).or_default())
     }
 
@@ -211,7 +223,11 @@ impl Board {
         work.await
     }
 
-    pub(super) fn retain_links(&self, state: &ControllerState, has_task: impl Fn(&String) -> bool) {
+    pub(in crate::core) fn retain_links(
+        &self,
+        state: &ControllerState,
+        has_task: impl Fn(&String) -> bool,
+    ) {
         self.notes.lock().retain(|name, _| has_task(name));
         self.seen.lock().retain(|name, seen| {
             let link = state.sections.mirrors.links.get(name);
@@ -220,7 +236,7 @@ impl Board {
     }
 
     /// Gives the links that lack a last look this node's.
-    pub(super) fn add_last_looks(&self, links: &mut BTreeMap<String, LinkNotes>) {
+    pub(in crate::core) fn add_last_looks(&self, links: &mut BTreeMap<String, LinkNotes>) {
         for (name, seen) in self.seen.lock().iter() {
             let notes = links.entry(name.clone()).or_default();
             if notes.seen.is_empty() {
@@ -230,7 +246,7 @@ impl Board {
     }
 
     /// A slot stays while it is referenced, so that a partition never has two.
-    pub(super) fn drop_unused_slots(&self) {
+    pub(in crate::core) fn drop_unused_slots(&self) {
         self.slots
             .lock()
             .retain(|_, slot| Arc::strong_count(slot) > 1);

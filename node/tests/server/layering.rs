@@ -198,19 +198,16 @@ fn assert_extended_only_in(src: &str, name: &str, allowed: &[&str]) {
 #[test]
 fn only_the_listed_files_extend_core() {
     let allowed = [
-        "core/access/mod.rs",
-        "core/access/streams.rs",
-        "core/admin/create.rs",
-        "core/admin/delete.rs",
-        "core/admin/dry_run.rs",
-        "core/backup/mod.rs",
         "core/calls.rs",
         "core/dispatch.rs",
-        "core/front.rs",
-        "core/hosted.rs",
+        "core/front/activity.rs",
+        "core/front/describe_node.rs",
+        "core/front/mod.rs",
+        "core/front/partitions.rs",
+        "core/front/rights.rs",
+        "core/front/streams.rs",
+        "core/front/topics.rs",
         "core/mod.rs",
-        "core/operations/activity.rs",
-        "core/operations/describe_node.rs",
         "core/released.rs",
     ];
     assert_extended_only_in("core/src", "Core", &allowed);

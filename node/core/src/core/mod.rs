@@ -47,6 +47,7 @@ mod schemas;
 pub(crate) mod stalls;
 mod streams;
 pub mod transactions;
+mod users;
 mod verifier;
 
 pub use admin::{
@@ -109,9 +110,9 @@ pub struct Core {
     fetch: Arc<Fetch>,
     pub(crate) admin: Arc<Admin>,
     #[doc(hidden)]
-    pub users: access::UserAdmin,
+    pub users: users::UserAdmin,
     #[doc(hidden)]
-    pub logins: Arc<access::Logins>,
+    pub logins: Arc<users::Logins>,
     #[doc(hidden)]
     pub operations: operations::Operations,
     #[doc(hidden)]
@@ -172,8 +173,8 @@ impl Core {
             queues,
             produce,
             membership: membership::Membership::new(&node, &router, &control),
-            users: access::UserAdmin::new(&base),
-            logins: access::Logins::new(&base),
+            users: users::UserAdmin::new(&base),
+            logins: users::Logins::new(&base),
             readers: readers::Readers::new(&base),
             fetch,
             admin: Admin::new(&base, &retention, &compaction),

@@ -41,7 +41,7 @@ const PARTLY_FAILED: &str = "PARTLY_FAILED";
 /// The most series of actions that are remembered in one window. The others are logged at the rate of refusals.
 const MAX_SERIES: usize = 10_000;
 
-pub(super) struct AuditLog {
+pub(in crate::core) struct AuditLog {
     node: NodeId,
     pub metrics: Arc<Metrics>,
     /// Separate, so that failed logins cannot crowd out the refusals of users.

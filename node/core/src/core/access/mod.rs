@@ -1,33 +1,30 @@
-//! Authentication, authorization, quotas and the audit log, below both protocols.
+//! Authorization, quotas and the audit log, below both protocols.
 //!
-//! A listener authenticates its client (`login`), whose [`Principal`] is then the identity of each of its [`CallContext`]s.
+//! A listener authenticates its client ([`super::users`]), whose [`Principal`] is then the identity of each of its [`CallContext`]s.
 //!
-//! Each request type has a [`Rule`], which [`Core::call`] checks first. A check reads the newest applied controller state and
+//! Each request type has a [`Rule`], which [`Core::call`](super::Core::call) checks first. A check reads the newest applied controller state and
 //! also confirms that the login still holds, so there is nothing to invalidate after a revocation.
 
 mod audit;
-mod bindings;
 mod export;
-mod login;
-mod manage;
+mod passwords;
 mod producers;
 mod quota;
 pub(super) mod rules;
 mod staleness;
-mod streams;
 
 pub use audit::Action;
 pub(super) use export::ExportFilter;
-pub(super) use login::Logins;
-pub(super) use manage::UserAdmin;
+pub(super) use passwords::anonymous;
 pub(super) use producers::AuthorizedProducers;
 pub use quota::Direction;
 pub use rules::{Need, Rule};
 
-use super::{Core, CoreParts};
+use super::CoreParts;
 use crate::{
     access::{
         AuthMethod, Login, Principal, Resource, Right,
+        bindings::Verdict,
         policy::Policy,
         users::{Users, is_sso},
     },
@@ -37,7 +34,6 @@ use crate::{
     oidc::Provider,
     request::context::CallContext,
 };
-use imprint_proto::v1;
 use imprint_raft::seams::{Clock, Listener};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
@@ -50,11 +46,11 @@ pub struct Access {
     required: bool,
     superusers: Vec<String>,
     controller: watch::Receiver<Arc<ControllerState>>,
-    clock: Arc<dyn Clock>,
-    passwords: login::Passwords,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) passwords: passwords::Passwords,
     quotas: quota::Quotas,
-    audit: audit::AuditLog,
-    staleness: Option<staleness::Staleness>,
+    pub(super) audit: audit::AuditLog,
+    pub(super) staleness: Option<staleness::Staleness>,
     pub oidc: Option<Arc<Provider>>,
 }
 
@@ -70,7 +66,7 @@ impl Access {
             superusers: superusers.map(str::to_owned).collect(),
             controller: parts.controller.clone(),
             clock: Arc::clone(&parts.clock),
-            passwords: login::Passwords::new(),
+            passwords: passwords::Passwords::new(),
             quotas: quota::Quotas::default(),
             audit: audit::AuditLog::new(parts),
             staleness: staleness::Staleness::of(settings),
@@ -145,6 +141,19 @@ impl Access {
         all.filter(move |right| self.may(context, *right, resource))
     }
 
+    /// Whether a binding of `users` would deny the caller this.
+    pub fn denies(
+        &self,
+        context: &CallContext,
+        users: &Users,
+        (right, resource): Need<'_>,
+    ) -> bool {
+        let policy = context
+            .principal()
+            .and_then(|client| self.policy(client, users));
+        policy.is_some_and(|policy| policy.verdict(right, resource) == Verdict::Denied)
+    }
+
     /// Completes once [`Access::check`] fails, on a node that requires authentication. Safe to cancel.
     pub async fn revoked(&self, context: &CallContext, needs: &[Need<'_>]) -> Failure {
         while self.client(context).is_some() {
@@ -156,21 +165,51 @@ impl Access {
         std::future::pending().await
     }
 
+    /// Kafka's rule for an idempotent producer's id: the right to write some topic, or IDEMPOTENT_WRITE.
+    pub fn authorize_idempotence(&self, context: &CallContext) -> Result<(), Failure> {
+        let users = self.users();
+        let policy = context
+            .principal()
+            .and_then(|client| self.policy(client, &users));
+        match policy.is_none_or(Policy::may_write_some_topic) {
+            true => Ok(()),
+            false => self.check(context, &[(Right::IdempotentWrite, Resource::Cluster)]),
+        }
+    }
+
+    /// Warns about a client listener that other hosts can use without credentials.
+    pub fn warn_if_exposed(&self, listener: &dyn Listener) {
+        if let Ok(address) = listener.local_addr()
+            && !address.ip().to_canonical().is_loopback()
+            && !self.required
+        {
+            tracing::warn!(
+                %address,
+                "listening beyond loopback without authentication: anyone who reaches this address can read and delete all \
+                 data; see auth.required in docs/security.md"
+            );
+        }
+    }
+
     /// The client behind a request, on a node that requires authentication.
-    fn client<'a>(&self, context: &'a CallContext) -> Option<&'a Principal> {
+    pub(super) fn client<'a>(&self, context: &'a CallContext) -> Option<&'a Principal> {
         context.principal().filter(|_| self.required)
     }
 
-    fn users(&self) -> Arc<Users> {
+    pub(super) fn users(&self) -> Arc<Users> {
         Arc::clone(&self.controller.borrow().sections.users)
     }
 
-    fn is_superuser(&self, user: &str) -> bool {
+    pub(super) fn is_superuser(&self, user: &str) -> bool {
         self.superusers.iter().any(|name| name == user)
     }
 
     /// `None` for a superuser, whom no ACL binds.
-    fn policy<'a>(&self, principal: &'a Principal, users: &'a Users) -> Option<Policy<'a>> {
+    pub(super) fn policy<'a>(
+        &self,
+        principal: &'a Principal,
+        users: &'a Users,
+    ) -> Option<Policy<'a>> {
         let is_bound = principal.user().is_none_or(|user| !self.is_superuser(user));
         is_bound.then(|| Policy {
             users,
@@ -194,7 +233,7 @@ impl Access {
     }
 
     fn check_login(&self, principal: &Principal, users: &Users) -> Result<(), Failure> {
-        let login = principal.login.as_ref().ok_or_else(login::anonymous)?;
+        let login = principal.login.as_ref().ok_or_else(anonymous)?;
         if !self.is_configured(login) {
             self.check_fresh()?;
         }
@@ -242,93 +281,6 @@ impl Access {
                     || users.by_name.contains_key(name)
                     || users.bindings.subjects.contains(name)
             }
-        }
-    }
-}
-
-impl Core {
-    /// Refuses a caller who lacks the right. Without authentication a caller has every right that no ACL denies.
-    #[doc(hidden)]
-    pub fn authorize(
-        &self,
-        context: &CallContext,
-        right: Right,
-        resource: Resource<'_>,
-    ) -> Result<(), Failure> {
-        self.node.access.check(context, &[(right, resource)])
-    }
-
-    /// As [`Core::authorize`], for filtering lists: nothing is logged.
-    #[doc(hidden)]
-    pub fn may(&self, context: &CallContext, right: Right, resource: Resource<'_>) -> bool {
-        self.node.access.may(context, right, resource)
-    }
-
-    /// Kafka's rule for an idempotent producer's id: the right to write some topic, or IDEMPOTENT_WRITE.
-    #[doc(hidden)]
-    pub fn authorize_idempotence(&self, context: &CallContext) -> Result<(), Failure> {
-        let access = &self.node.access;
-        let users = access.users();
-        let policy = context
-            .principal()
-            .and_then(|client| access.policy(client, &users));
-        match policy.is_none_or(Policy::may_write_some_topic) {
-            true => Ok(()),
-            false => self.authorize(context, Right::IdempotentWrite, Resource::Cluster),
-        }
-    }
-
-    /// The status as this caller may see it. Every user gets what a client needs to find the nodes.
-    #[doc(hidden)]
-    pub fn status_for(&self, context: &CallContext) -> v1::GetStatusResponse {
-        let status = self.status(&context.listener);
-        if self.may(context, Right::Describe, Resource::Cluster) {
-            return status;
-        }
-        let state = self.controller();
-        let visible = state
-            .topics
-            .values()
-            .filter(|topic| self.may(context, Right::Describe, Resource::Topic(&topic.name)));
-        let partitions: Vec<u64> = visible.map(|topic| topic.partitions.len() as u64).collect();
-        let hidden = || "the details need the describe right on the cluster".to_owned();
-        let nodes = status.nodes.into_iter().map(|node| v1::NodeStatus {
-            node_id: node.node_id,
-            client_address: node.client_address,
-            alive: node.alive,
-            ..v1::NodeStatus::default()
-        });
-        v1::GetStatusResponse {
-            cluster_id: status.cluster_id,
-            answered_by: status.answered_by,
-            controller_leader: status.controller_leader,
-            nodes: nodes.collect(),
-            topics: partitions.len() as u64,
-            partitions: partitions.iter().sum(),
-            ready: status.ready,
-            node_ready: status.node_ready,
-            not_ready_reason: if status.ready {
-                String::new()
-            } else {
-                hidden()
-            },
-            problems: status.problems.iter().take(1).map(|_| hidden()).collect(),
-            ..v1::GetStatusResponse::default()
-        }
-    }
-
-    /// Warns about a client listener that other hosts can use without credentials.
-    #[doc(hidden)]
-    pub fn warn_if_exposed(&self, listener: &dyn Listener) {
-        if let Ok(address) = listener.local_addr()
-            && !address.ip().to_canonical().is_loopback()
-            && !self.node.access.required
-        {
-            tracing::warn!(
-                %address,
-                "listening beyond loopback without authentication: anyone who reaches this address can read and delete all \
-                 data; see auth.required in docs/security.md"
-            );
         }
     }
 }

@@ -1,8 +1,7 @@
-//! Creates topics and adds partitions in two steps, so that a request's topics wait for their leaders together.
+//! Commits a new topic, and checks that the nodes can take new partitions.
 
 use super::Admin;
 use crate::{
-    access::Principal,
     controller::{
         Answer, Command, ControllerState, DEFAULT_REPLICATION, TopicRecord, Verdict,
         assignment::{self, Assignments, CreateAssignedTopic},
@@ -10,104 +9,17 @@ use crate::{
         redundancy,
         settings::{MAX_NARROW_PARTITIONS, MAX_PARTITIONS_PER_TOPIC},
     },
-    core::{
-        Core,
-        access::{Need, Rule},
-        control::refusal,
-    },
+    core::control::refusal,
     failure::Failure,
     file_limit,
     request::context::CallContext,
     version::WIDE_TOPICS,
 };
 use imprint_proto::{ids::NodeId, v1};
-use std::{sync::Arc, time::Duration};
-
-/// Kafka does not wait for leaders, and its clients may give up long before the timeout in their request.
-const LEADERS_WITHIN: Duration = Duration::from_secs(5);
-
-impl Core {
-    /// As the call `CreateTopic`, but returns when the topic is committed. Assignments override the request's two counts.
-    #[doc(hidden)]
-    pub async fn commit_topic(
-        &self,
-        request: v1::CreateTopicRequest,
-        assignments: Assignments,
-        dry_run: bool,
-        context: &CallContext,
-    ) -> Result<Arc<TopicRecord>, Failure> {
-        let assigned = Assigned(&request, &assignments, dry_run);
-        let action = self.node.access.admit(&assigned, context)?;
-        let result = self
-            .admin
-            .commit_topic(request, assignments, dry_run, context)
-            .await;
-        action.ended(result.as_ref().err());
-        result
-    }
-
-    /// The same for the call `AddPartitions`.
-    #[doc(hidden)]
-    pub async fn commit_partitions(
-        &self,
-        request: v1::AddPartitionsRequest,
-        assignments: Assignments,
-        context: &CallContext,
-    ) -> Result<Arc<TopicRecord>, Failure> {
-        let assigned = Assigned(&request, &assignments, false);
-        let action = self.node.access.admit(&assigned, context)?;
-        let dry_run = request.dry_run;
-        let result = self.admin.grow(request, assignments, context).await;
-        action.ended(result.as_ref().err());
-        let (topic, _) = result?;
-        if !dry_run {
-            // Kafka's response has no place for warnings, so only the log gets them.
-            Box::pin(
-                self.queues
-                    .moved_key_warnings(&topic.name, dry_run, context),
-            )
-            .await;
-        }
-        Ok(Arc::new(topic))
-    }
-
-    /// Waits briefly until the partitions have leaders. One without a live majority holds up nothing.
-    #[doc(hidden)]
-    pub async fn await_leaders(&self, topics: &[Arc<TopicRecord>], context: &CallContext) {
-        let (context, state) = (context.within(LEADERS_WITHIN), self.controller());
-        for topic in topics {
-            let mut electing = TopicRecord::clone(topic);
-            electing
-                .partitions
-                .retain(|partition| self.node.reaches_majority_of(&state, partition));
-            // The topic exists either way, and clients retry until it has leaders.
-            let _ = self.router.wait_usable(&Arc::new(electing), &context).await;
-        }
-    }
-}
-
-/// A native request with its assignments, and whether it is only validated.
-struct Assigned<'a>(&'a dyn Rule, &'a Assignments, bool);
-
-impl Rule for Assigned<'_> {
-    fn needs(&self, caller: &Principal) -> Vec<Need<'_>> {
-        self.0.needs(caller)
-    }
-
-    fn actions(&self) -> Vec<String> {
-        let Self(request, assignments, dry_run) = *self;
-        let lines = request.actions().into_iter().filter(|_| !dry_run);
-        match assignments.is_empty() {
-            true => lines.collect(),
-            false => lines
-                .map(|line| format!("{line} on nodes {assignments:?}"))
-                .collect(),
-        }
-    }
-}
+use std::sync::Arc;
 
 impl Admin {
-    pub(super) async fn commit_topic(
+    pub(in crate::core) async fn commit_topic(
         &self,
         request: v1::CreateTopicRequest,
         assignments: Assignments,

@@ -2,30 +2,13 @@
 
 use super::Admin;
 use crate::{
-    access::{Resource, Right},
-    controller::{
-        Command, ControllerState, TopicRecord, UpdateTopic, Verdict, protection, settings::Settings,
-    },
-    core::{Core, control::refusal},
+    controller::{Command, ControllerState, TopicRecord, UpdateTopic, Verdict, protection},
+    core::control::refusal,
     failure::Failure,
     request::context::CallContext,
 };
 use imprint_proto::v1;
 use std::sync::Arc;
-
-impl Core {
-    /// Whether [`Core::update_topic`] would succeed, and the settings after it.
-    #[doc(hidden)]
-    pub async fn check_update_topic(
-        &self,
-        request: v1::UpdateTopicRequest,
-        context: &CallContext,
-    ) -> Result<Settings, Failure> {
-        self.authorize(context, Right::AlterConfigs, Resource::Topic(&request.name))?;
-        let update = self.admin.update_command(request, context).await?;
-        Ok(self.admin.try_update(update)?.1.settings)
-    }
-}
 
 impl Admin {
     /// Answers as [`Admin::create_topic`] would.
@@ -63,7 +46,7 @@ impl Admin {
     }
 
     /// The topic before and after the change, unless that is refused.
-    pub(super) fn try_update(
+    pub(in crate::core) fn try_update(
         &self,
         update: UpdateTopic,
     ) -> Result<(Arc<TopicRecord>, TopicRecord), Failure> {

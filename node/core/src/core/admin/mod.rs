@@ -3,7 +3,6 @@
 mod compact;
 mod compression;
 mod create;
-mod delete;
 mod deletions;
 mod describe;
 mod dry_run;

@@ -45,7 +45,7 @@ impl Admin {
     }
 
     /// Returns the topic, and how many partitions it had. Without assignments the controller places the new ones.
-    pub(super) async fn grow(
+    pub(in crate::core) async fn grow(
         &self,
         request: v1::AddPartitionsRequest,
         assignments: Assignments,

@@ -113,7 +113,7 @@ impl Admin {
         if raises { 3 } else { requested }
     }
 
-    pub(super) async fn update_command(
+    pub(in crate::core) async fn update_command(
         &self,
         request: v1::UpdateTopicRequest,
         context: &CallContext,

@@ -7,7 +7,6 @@ mod topic;
 mod withhold;
 
 use super::{
-    Core,
     access::ExportFilter,
     control::Control,
     coordinator::Coordinator,
@@ -44,34 +43,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Serves `imprint.v1.BackupService`.
 pub struct Backups<'a> {
-    node: &'a LocalNode,
-    router: &'a Router,
-    control: &'a Control,
-    produce: &'a Produce,
-    disks: &'a DiskGuard,
-    coordinator: &'a Coordinator,
-    queues: &'a Queues,
-    compaction: &'a Board,
-    clock: &'a dyn Clock,
-    segment_bytes: u64,
-}
-
-impl Core {
-    #[doc(hidden)]
-    pub fn backups(&self) -> Backups<'_> {
-        Backups {
-            node: &self.node,
-            router: &self.router,
-            control: &self.control,
-            produce: &self.produce,
-            disks: &self.disks,
-            coordinator: &self.coordinator,
-            queues: &self.queues,
-            compaction: &self.compaction,
-            clock: self.parts.clock.as_ref(),
-            segment_bytes: self.parts.segment_bytes,
-        }
-    }
+    pub(super) node: &'a LocalNode,
+    pub(super) router: &'a Router,
+    pub(super) control: &'a Control,
+    pub(super) produce: &'a Produce,
+    pub(super) disks: &'a DiskGuard,
+    pub(super) coordinator: &'a Coordinator,
+    pub(super) queues: &'a Queues,
+    pub(super) compaction: &'a Board,
+    pub(super) clock: &'a dyn Clock,
+    pub(super) segment_bytes: u64,
 }
 
 /// The replies of all partitions, in order. With `partial`, each first gets its share of the time, so that those without a leader

@@ -4,7 +4,6 @@
 //! memory and wakes no Raft group. [`even`] plans both leader transfers and replica moves.
 
 pub mod activity;
-mod describe_node;
 pub mod elections;
 mod even;
 mod in_sync;

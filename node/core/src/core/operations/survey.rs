@@ -20,7 +20,7 @@ use std::{
 };
 use tokio::time::Instant;
 
-pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(in crate::core) const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A refusal is checked again for this long, since a survey may coincide with a leader transfer.
 const RECHECK_FOR: Duration = Duration::from_secs(1);
 const RECHECK_EVERY: Duration = Duration::from_millis(200);

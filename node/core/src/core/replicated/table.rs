@@ -22,7 +22,12 @@ pub(crate) const INTERNAL_TOPICS: [InternalTopic; 4] = [
             config.forget_groups_after,
         ))
     }),
-    InternalTopic::of::<TransactionsState>(|core, _| Box::pin(transactions::driver::run(core))),
+    InternalTopic::of::<TransactionsState>(|core, _| {
+        Box::pin(transactions::driver::run(
+            &core.transactions,
+            &core.retention,
+        ))
+    }),
     InternalTopic::of::<QueuesState>(|core, _| Box::pin(queues::driver::run(&core.queues))),
     InternalTopic::of::<SchemasState>(|_, _| Box::pin(async {})),
 ];

@@ -10,17 +10,14 @@ use super::{
 use crate::{
     config::keys,
     controller::GROUPS_TOPIC,
-    core::{
-        Core,
-        routing::{
-            lookup::{Found, partition_in},
-            query::QUESTIONS_AT_A_TIME,
-        },
+    core::routing::{
+        lookup::{Found, partition_in},
+        query::QUESTIONS_AT_A_TIME,
     },
     failure::Failure,
     replicated::StateMachine as _,
     request::context::CallContext,
-    retention::{format, is_expired},
+    retention::{RetentionState, format, is_expired},
     support::fan_out::join_all,
     transactions::{AbortOpen, Action, Complete, Expire, Transaction, TransactionsState},
 };
@@ -49,11 +46,10 @@ const JOINT_ATTEMPT: Duration = Duration::from_secs(1);
 const ADD_HEAD_START: Duration = Duration::from_millis(5);
 
 /// Runs until the node stops. Nothing happens before the cluster's first transactional id.
-pub(crate) async fn run(core: &Core) {
-    let transactions = &*core.transactions;
+pub(crate) async fn run(transactions: &Transactions, retention: &RetentionState) {
     let lead = |coordinator| {
         let driver = Driver {
-            core,
+            retention,
             transactions,
             coordinator,
         };
@@ -75,7 +71,7 @@ type FirstSeen = BTreeMap<(u64, u64), Instant>;
 
 /// For one partition of `@transactions`.
 struct Driver<'a> {
-    core: &'a Core,
+    retention: &'a RetentionState,
     transactions: &'a Transactions,
     coordinator: Coordinator,
 }
@@ -139,8 +135,12 @@ impl Driver<'_> {
     }
 
     fn idle(&self) -> Vec<(String, Job)> {
-        let now = self.core.retention.now(self.transactions.clock.as_ref());
-        let after = self.core.node.settings.get(keys::TRANSACTIONS_FORGET_AFTER);
+        let now = self.retention.now(self.transactions.clock.as_ref());
+        let after = self
+            .transactions
+            .node
+            .settings
+            .get(keys::TRANSACTIONS_FORGET_AFTER);
         let after_us = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
         let idle: Vec<_> = self.coordinator.shard.read(|state| {
             let idle = state.record().ids.iter().filter(|(_, last)| {
@@ -235,7 +235,10 @@ impl Driver<'_> {
 
     /// Tries the participants that are not in `marked`, and adds those that have their marker or are deleted.
     async fn mark_rest(&self, decided: &Transaction, marked: &mut BTreeSet<u64>) {
-        let (state, router) = (self.core.controller(), &self.transactions.router);
+        let (state, router) = (
+            self.transactions.node.controller(),
+            &self.transactions.router,
+        );
         let mut by_leader = BTreeMap::<Option<NodeId>, Vec<Found>>::new();
         for (id, participant) in &decided.participants {
             let group = GroupId(*id);
@@ -281,7 +284,7 @@ impl Driver<'_> {
 
     /// Asks the first partition's leader. Returns the ids of those that have their marker.
     async fn mark(&self, places: &[Found], decided: &Transaction, within: Duration) -> Vec<u64> {
-        let coordinator = self.core.node.replica(self.coordinator.log.id);
+        let coordinator = self.transactions.node.replica(self.coordinator.log.id);
         let (Some(coordinator), [place, others @ ..]) = (coordinator, places) else {
             return Vec::new();
         };

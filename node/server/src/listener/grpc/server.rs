@@ -52,7 +52,7 @@ pub async fn serve(
     listener: Box<dyn Listener>,
     stop: impl Future<Output = ()>,
 ) -> Result<(), tonic::transport::Error> {
-    parts.core.warn_if_exposed(listener.as_ref());
+    parts.core.node.access.warn_if_exposed(listener.as_ref());
     let limits = parts.core.limits().clone();
     let metrics = Arc::clone(parts.core.metrics());
     let stopping = CancellationToken::new();

@@ -128,7 +128,7 @@ impl Server {
             socket,
         } = endpoint;
         tracing::info!(listener = %name, address = %advertised, "Kafka clients");
-        self.core.warn_if_exposed(socket.as_ref());
+        self.core.node.access.warn_if_exposed(socket.as_ref());
         let stopping = CancellationToken::new();
         let mut accepted = Box::pin(accept::connections(
             socket,

@@ -247,7 +247,7 @@ pub(super) async fn init_producer_id(
     }
     let (core, context) = (&call.core, call.context());
     let granted = async {
-        core.authorize_idempotence(&context)?;
+        core.node.access.authorize_idempotence(&context)?;
         core.call(v1::InitProducerRequest::default(), &context)
             .await
     };

@@ -56,7 +56,7 @@ pub(crate) async fn serve(
     connection_permits: Arc<Semaphore>,
     stop: impl Future<Output = ()> + Send + 'static,
 ) {
-    core.warn_if_exposed(listener.as_ref());
+    core.node.access.warn_if_exposed(listener.as_ref());
     let stopping = CancellationToken::new();
     let accepted = accept::connections(
         listener,

@@ -2,182 +2,43 @@
 //!
 //! A refusal never says whether the user exists, and never repeats what the client sent.
 
-use super::{Access, Rule};
 use crate::{
     access::{
         AuthMethod, Login, Principal,
         password::{self, Hash, PasswordRecord},
-        rate::FailedLogins,
         scram::{Challenge, ClientFirst},
         token::Token,
-        users::{UserRecord, Users, is_sso},
+        users::{Users, is_sso},
     },
     config::keys,
-    core::{Base, LocalNode, Router},
-    failure::{Failure, Reason, Subreason},
+    core::{
+        Base, LocalNode, Router,
+        access::{Rule, anonymous},
+    },
+    failure::{Failure, Reason},
     oidc::{Refusal, Verified},
     request::context::CallContext,
     support::text_file,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use imprint_raft::{
-    disk::{Io, offloaded, read_file},
-    panics,
+    disk::{Io, read_file},
     seams::Entropy,
 };
-use parking_lot::Mutex;
 use std::{
     io,
     path::Path,
-    sync::{Arc, OnceLock, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
-    time::{Instant, timeout},
-};
+use tokio::time::{Instant, timeout};
 
-/// Passwords that are hashed at a time, so that logins cannot take all cores.
-const HASHERS: usize = 2;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-const LIMITED_RETRY_AFTER: Duration = Duration::from_millis(250);
-
-/// The state that password checks share.
-pub(super) struct Passwords {
-    /// The first superuser's, from `auth.admin_password_file`.
-    from_file: OnceLock<PasswordRecord>,
-    /// Where hashing runs; in place for a core without a node.
-    io: OnceLock<Io>,
-    hashers: Arc<Semaphore>,
-    failed: Mutex<FailedLogins>,
-}
-
-impl Passwords {
-    pub fn new() -> Self {
-        Self {
-            from_file: OnceLock::new(),
-            io: OnceLock::new(),
-            hashers: Arc::new(Semaphore::new(HASHERS)),
-            failed: Mutex::default(),
-        }
-    }
-
-    pub async fn turn(&self) -> Result<OwnedSemaphorePermit, Failure> {
-        let turn = Arc::clone(&self.hashers).acquire_owned().await;
-        turn.map_err(Failure::internal)
-    }
-
-    /// Runs `work` to its end, also if the caller goes away, and keeps the turn until then.
-    pub async fn hash<T: Send + 'static>(
-        &self,
-        turn: OwnedSemaphorePermit,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Failure> {
-        let work = move || {
-            let _turn = turn;
-            work()
-        };
-        match self.io.get() {
-            Some(io) => offloaded(io, panics::contain_blocking(work))
-                .await
-                .map_err(Failure::internal),
-            None => Ok(work()),
-        }
-    }
-}
-
-pub(super) fn anonymous() -> Failure {
-    Subreason::Unauthenticated
-        .failure("authentication is required: send a password, a token or a client certificate")
-}
-
-impl Access {
-    pub(super) fn password_from_file(&self, user: &str) -> Option<&PasswordRecord> {
-        let first = self.superusers.iter().find(|name| !is_sso(name))?;
-        self.passwords.from_file.get().filter(|_| first == user)
-    }
-
-    /// The latest first.
-    pub(super) fn passwords_of<'a>(
-        &'a self,
-        user: &str,
-        users: &'a Users,
-    ) -> impl Iterator<Item = &'a PasswordRecord> + use<'a> {
-        let from_file = self.password_from_file(user);
-        let stored = users.by_name.get(user).filter(|_| from_file.is_none());
-        from_file
-            .into_iter()
-            .chain(stored.into_iter().flat_map(UserRecord::passwords))
-    }
-
-    /// Refuses a new password that would have no effect.
-    pub fn check_settable(&self, user: &str) -> Result<(), Failure> {
-        match self.password_from_file(user) {
-            Some(_) => Err(Failure::invalid(
-                "password",
-                format!("that of {user:?} is set by auth.admin_password_file"),
-            )),
-            None => Ok(()),
-        }
-    }
-
-    /// The time from now to the expiry of a token.
-    pub fn time_left(&self, token: &Verified) -> Duration {
-        Duration::from_micros(token.expires_us.saturating_sub(self.clock.now_micros()))
-    }
-
-    /// Logs a failed login and returns its failure.
-    pub fn refuse_login(&self, client: &Principal, message: &str) -> Failure {
-        self.audit
-            .refused(client, Subreason::Unauthenticated.failure(message))
-    }
-
-    fn check_login_rate(&self, client: &Principal, user: &str) -> Result<(), Failure> {
-        let address = client.address().map(|address| address.ip());
-        let limited = self
-            .passwords
-            .failed
-            .lock()
-            .is_limited(address, user, Instant::now());
-        if !limited {
-            return Ok(());
-        }
-        // Retriable, since the password may be right: a neighbour with an outdated one uses up the same limit.
-        let mut failure =
-            Subreason::LoginsLimited.failure("too many failed logins, try again later");
-        failure.retry_after = Some(LIMITED_RETRY_AFTER);
-        Err(self.refuse_password(client, user, failure))
-    }
-
-    fn wrong_password(&self, client: &Principal, user: &str) -> Failure {
-        let address = client.address().map(|address| address.ip());
-        self.passwords
-            .failed
-            .lock()
-            .record(address, user, Instant::now());
-        let failure = Subreason::Unauthenticated.failure("wrong user name or password");
-        self.refuse_password(client, user, failure)
-    }
-
-    fn refuse_password(&self, client: &Principal, user: &str, failure: Failure) -> Failure {
-        // Otherwise guesses on a shared connection would be compared with its passwords without a limit.
-        if let Some(origin) = &client.origin {
-            origin.forget_passwords();
-        }
-        let message = &failure.message;
-        // An unknown name may be a password that was typed into the wrong field.
-        let detail = match self.is_superuser(user) || self.users().by_name.contains_key(user) {
-            true => format!("login as {user:?}: {message}"),
-            false => format!("login as an unknown user: {message}"),
-        };
-        self.audit.refused_with(client, &failure, &detail);
-        failure
-    }
-}
+const CATCH_UP_AGAIN_AFTER: Duration = Duration::from_millis(200);
 
 /// Authenticates the clients of every listener.
 pub struct Logins {
-    pub(super) node: Arc<LocalNode>,
+    node: Arc<LocalNode>,
     router: Arc<Router>,
     entropy: Arc<dyn Entropy>,
 }
@@ -429,7 +290,7 @@ impl Logins {
         Ok(self.node.access.users())
     }
 
-    pub(super) async fn catch_up_with_users(&self) -> Result<(), Failure> {
+    async fn catch_up_with_users(&self) -> Result<(), Failure> {
         let context = CallContext::node(CATCH_UP_TIMEOUT);
         let catch_up = timeout(
             CATCH_UP_TIMEOUT,
@@ -440,6 +301,24 @@ impl Logins {
         }
         let message = "this node can't check users until it has caught up with the controller";
         Err(Failure::new(Reason::NotReady, message))
+    }
+
+    /// Catches up with the controller several times within the limit, for as long as the node runs.
+    pub(crate) async fn keep_users_fresh(self: Arc<Self>) {
+        let Some(staleness) = &self.node.access.staleness else {
+            return;
+        };
+        loop {
+            let asked = Instant::now();
+            let pause = match Box::pin(self.catch_up_with_users()).await {
+                Ok(()) => {
+                    *staleness.confirmed.lock() = asked;
+                    staleness.limit / 4
+                }
+                Err(_) => CATCH_UP_AGAIN_AFTER,
+            };
+            tokio::time::sleep(pause).await;
+        }
     }
 
     fn random(&self) -> [u8; 32] {

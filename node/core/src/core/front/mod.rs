@@ -1,6 +1,14 @@
-//! The methods that listeners use beside [`Core::call`], and the handlers that filter replies by the caller's rights.
+//! The methods that listeners use beside [`Core::call`], and the handlers that join several services or filter replies by the
+//! caller's rights.
 
-use super::{Core, Items, Polled};
+mod activity;
+mod describe_node;
+mod partitions;
+mod rights;
+mod streams;
+mod topics;
+
+use super::{Core, Items, Polled, backup::Backups};
 use crate::{
     access::{Resource, Right},
     config::Limits,
@@ -252,5 +260,21 @@ impl Core {
     #[doc(hidden)]
     pub fn lent_budget(&self) -> Arc<Budget> {
         Arc::clone(&self.fetch.lent_budget)
+    }
+
+    #[doc(hidden)]
+    pub fn backups(&self) -> Backups<'_> {
+        Backups {
+            node: &self.node,
+            router: &self.router,
+            control: &self.control,
+            produce: &self.produce,
+            disks: &self.disks,
+            coordinator: &self.coordinator,
+            queues: &self.queues,
+            compaction: &self.compaction,
+            clock: self.parts.clock.as_ref(),
+            segment_bytes: self.parts.segment_bytes,
+        }
     }
 }

@@ -1,10 +1,9 @@
 //! Applies rights and quotas to the requests of a stream. A refusal takes the place of the next request, so the stream first
 //! answers what it has accepted.
 
-use super::Direction;
 use crate::{
     access::{Resource, Right},
-    core::{Core, Items, PolledOne, local::LocalNode},
+    core::{Core, Items, PolledOne, access::Direction, local::LocalNode},
     failure::Failure,
     request::context::{CallContext, Caller},
 };
@@ -60,7 +59,7 @@ impl Core {
         requests: Items<v1::PollStreamRequest>,
         caller: &Caller,
     ) -> Items<v1::PollStreamRequest> {
-        if !self.node.access.required {
+        if !self.node.access.is_required() {
             return requests;
         }
         let state = (

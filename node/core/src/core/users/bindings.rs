@@ -1,14 +1,15 @@
 //! The calls that manage Kafka's bindings, SCRAM credentials and quotas.
 
-use super::{Need, Rule, UserAdmin, manage::check_count};
+use super::{UserAdmin, manage::check_count};
 use crate::{
     access::{
         Principal, Resource, Right,
-        bindings::{Binding, Verdict, describe},
+        bindings::{Binding, describe},
         rights,
         users::{MAX_ACLS_PER_USER, Users},
     },
     controller::{kafka_access::ChangeBindings, mutation::Mutation},
+    core::access::{Need, Rule},
     failure::Failure,
     request::context::CallContext,
     support::btree,
@@ -84,21 +85,6 @@ impl UserAdmin {
 fn parse(bindings: &[v1::Binding]) -> Result<Vec<Binding>, Failure> {
     check_count("bindings", bindings.len())?;
     bindings.iter().map(Binding::try_from).collect()
-}
-
-impl super::Access {
-    /// Whether a binding of `users` would deny the caller this.
-    pub fn denies(
-        &self,
-        context: &CallContext,
-        users: &Users,
-        (right, resource): Need<'_>,
-    ) -> bool {
-        let policy = context
-            .principal()
-            .and_then(|client| self.policy(client, users));
-        policy.is_some_and(|policy| policy.verdict(right, resource) == Verdict::Denied)
-    }
 }
 
 /// The rule of a change that only the Kafka protocol makes.

@@ -1,0 +1,129 @@
+//! Kafka's forms of the calls that change topics.
+//!
+//! Creating a topic or adding partitions takes two steps, so that a request's topics wait for their leaders together.
+
+use crate::{
+    access::{Principal, Resource, Right},
+    controller::{
+        TopicRecord, assignment::Assignments, deletion::DeleteTopicById, settings::Settings,
+    },
+    core::{
+        Core,
+        access::{Need, Rule},
+    },
+    failure::Failure,
+    request::context::CallContext,
+};
+use imprint_proto::v1;
+use std::{sync::Arc, time::Duration};
+
+/// Kafka does not wait for leaders, and its clients may give up long before the timeout in their request.
+const LEADERS_WITHIN: Duration = Duration::from_secs(5);
+
+impl Core {
+    /// As the call `CreateTopic`, but returns when the topic is committed. Assignments override the request's two counts.
+    #[doc(hidden)]
+    pub async fn commit_topic(
+        &self,
+        request: v1::CreateTopicRequest,
+        assignments: Assignments,
+        dry_run: bool,
+        context: &CallContext,
+    ) -> Result<Arc<TopicRecord>, Failure> {
+        let assigned = Assigned(&request, &assignments, dry_run);
+        let action = self.node.access.admit(&assigned, context)?;
+        let result = self
+            .admin
+            .commit_topic(request, assignments, dry_run, context)
+            .await;
+        action.ended(result.as_ref().err());
+        result
+    }
+
+    /// The same for the call `AddPartitions`.
+    #[doc(hidden)]
+    pub async fn commit_partitions(
+        &self,
+        request: v1::AddPartitionsRequest,
+        assignments: Assignments,
+        context: &CallContext,
+    ) -> Result<Arc<TopicRecord>, Failure> {
+        let assigned = Assigned(&request, &assignments, false);
+        let action = self.node.access.admit(&assigned, context)?;
+        let dry_run = request.dry_run;
+        let result = self.admin.grow(request, assignments, context).await;
+        action.ended(result.as_ref().err());
+        let (topic, _) = result?;
+        if !dry_run {
+            // Kafka's response has no place for warnings, so only the log gets them.
+            Box::pin(
+                self.queues
+                    .moved_key_warnings(&topic.name, dry_run, context),
+            )
+            .await;
+        }
+        Ok(Arc::new(topic))
+    }
+
+    /// Waits briefly until the partitions have leaders. One without a live majority holds up nothing.
+    #[doc(hidden)]
+    pub async fn await_leaders(&self, topics: &[Arc<TopicRecord>], context: &CallContext) {
+        let (context, state) = (context.within(LEADERS_WITHIN), self.controller());
+        for topic in topics {
+            let mut electing = TopicRecord::clone(topic);
+            electing
+                .partitions
+                .retain(|partition| self.node.reaches_majority_of(&state, partition));
+            // The topic exists either way, and clients retry until it has leaders.
+            let _ = self.router.wait_usable(&Arc::new(electing), &context).await;
+        }
+    }
+
+    /// Whether [`Core::update_topic`] would succeed, and the settings after it.
+    #[doc(hidden)]
+    pub async fn check_update_topic(
+        &self,
+        request: v1::UpdateTopicRequest,
+        context: &CallContext,
+    ) -> Result<Settings, Failure> {
+        self.authorize(context, Right::AlterConfigs, Resource::Topic(&request.name))?;
+        let update = self.admin.update_command(request, context).await?;
+        Ok(self.admin.try_update(update)?.1.settings)
+    }
+
+    /// As the call `DeleteTopic`, but never deletes a later topic of the same name.
+    #[doc(hidden)]
+    pub async fn delete_topic_by_id(
+        &self,
+        topic: &TopicRecord,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let (name, topic_id) = (topic.name.clone(), topic.topic_id);
+        let request = v1::DeleteTopicRequest { name: name.clone() };
+        let action = self.node.access.admit(&request, context)?;
+        let delete = DeleteTopicById { name, topic_id };
+        let result = self.control.mutate(delete, context).await;
+        action.ended(result.as_ref().err());
+        result.map(drop)
+    }
+}
+
+/// A native request with its assignments, and whether it is only validated.
+struct Assigned<'a>(&'a dyn Rule, &'a Assignments, bool);
+
+impl Rule for Assigned<'_> {
+    fn needs(&self, caller: &Principal) -> Vec<Need<'_>> {
+        self.0.needs(caller)
+    }
+
+    fn actions(&self) -> Vec<String> {
+        let Self(request, assignments, dry_run) = *self;
+        let lines = request.actions().into_iter().filter(|_| !dry_run);
+        match assignments.is_empty() {
+            true => lines.collect(),
+            false => lines
+                .map(|line| format!("{line} on nodes {assignments:?}"))
+                .collect(),
+        }
+    }
+}

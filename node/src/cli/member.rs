@@ -6,6 +6,7 @@ use super::exit::CliError;
 use super::output;
 use clap::Subcommand;
 use imprint_client::v1;
+use imprint_node_state::support::list::abridged;
 use serde_json::json;
 
 /// Partitions that a warning names; the JSON has all.
@@ -61,17 +62,11 @@ async fn replace(context: &Context, node: u64, yes: bool, dry_run: bool) -> Resu
 fn warnings(node: u64, plan: &v1::ReplaceVolumeResponse) -> Vec<String> {
     let mut warnings = Vec::new();
     if !plan.only_replica.is_empty() {
-        let named = plan.only_replica.iter().take(NAMED_AT_MOST);
+        let named = plan.only_replica.iter();
         let named = named.map(|one| format!("{}/{}", one.topic, one.partition));
-        let more = plan.only_replica.len().saturating_sub(NAMED_AT_MOST);
-        let more = if more > 0 {
-            format!(" and {more} more")
-        } else {
-            String::new()
-        };
         warnings.push(format!(
-            "warning: node {node} held the only replica of {}{more}: their data is lost with the volume",
-            output::joined(named, ", ")
+            "warning: node {node} held the only replica of {}: their data is lost with the volume",
+            abridged(named, NAMED_AT_MOST)
         ));
     }
     if !plan.waits_for.is_empty() {

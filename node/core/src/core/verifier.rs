@@ -12,7 +12,7 @@ pub use together::{Confirmation, Confirmations};
 
 use super::{
     CoreParts,
-    access::AuthorizedProducers,
+    access::{AuthorizedProducers, ProducerUse},
     forwarded,
     local::LocalNode,
     routing::{
@@ -89,12 +89,8 @@ impl Verifier {
         };
         let ticket = replica.ticket_for(&batch);
         let ticket = ticket.filter(|_| !replica.has_judged(&batch));
-        let unauthorized = match batch.marker() {
-            Some(_) => None,
-            None => self
-                .authorized
-                .missing(&self.node.access, context, stamp.producer_id),
-        };
+        let marker_number = batch.marker().map(|marker| marker.number);
+        let unauthorized = self.unauthorized(stamp.producer_id, marker_number, context);
         if ticket.is_none() && unauthorized.is_none() {
             return Ok(batch);
         }
@@ -104,7 +100,7 @@ impl Verifier {
                 epoch: stamp.epoch,
             },
             partition_id: batch.partition_id(),
-            marker_number: batch.marker().map(|marker| marker.number),
+            marker_number,
             others: Vec::new(),
         };
         let known = confirmation.filter(|known| known.producer == query.producer);
@@ -126,6 +122,17 @@ impl Verifier {
             Err(failure) if has_ended(&failure) && replica.has_judged(&batch) => Ok(batch),
             Err(failure) => Err(failure),
         }
+    }
+
+    /// `Some` if the coordinator has yet to authorize the caller as producer `id`. A marker needs no right.
+    fn unauthorized(
+        &self,
+        id: u64,
+        marker: Option<u64>,
+        caller: &CallContext,
+    ) -> Option<ProducerUse> {
+        let missing = || self.authorized.missing(&self.node.access, caller, id);
+        marker.is_none().then(missing).flatten()
     }
 
     pub async fn verify(

@@ -7,7 +7,7 @@ use super::{
     ControllerState, TopicRecord,
     configs::{MIN_INSYNC_REPLICAS, UNCLEAN_ELECTION},
 };
-use crate::support::suggest::suggest;
+use crate::support::{list::abridged, suggest::suggest};
 
 /// Topics that one list names.
 const MAX_WARNINGS: usize = 10;
@@ -75,12 +75,9 @@ fn unenforced(
     has_it: fn(&TopicRecord) -> bool,
     text: &str,
 ) -> Option<String> {
-    let mut topics = topics.iter().filter(|topic| has_it(topic));
-    let first = &topics.next()?.name;
-    Some(match topics.count() {
-        0 => format!("topic {first}: {text}"),
-        more => format!("topic {first} and {more} more: {text}"),
-    })
+    let topics = topics.iter().filter(|topic| has_it(topic));
+    let names = abridged(topics.map(|topic| topic.name.clone()), 1);
+    (!names.is_empty()).then(|| format!("topic {names}: {text}"))
 }
 
 /// What to tell the operator about a topic, if anything.

@@ -7,6 +7,7 @@ pub mod fan_out;
 pub mod findings;
 pub(crate) mod http_client;
 pub mod link_view;
+pub mod list;
 pub mod pattern;
 pub mod private_file;
 pub mod runtime;

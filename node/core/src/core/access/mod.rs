@@ -16,7 +16,7 @@ mod staleness;
 pub use audit::Action;
 pub(super) use export::ExportFilter;
 pub(super) use passwords::anonymous;
-pub(super) use producers::AuthorizedProducers;
+pub(super) use producers::{AuthorizedProducers, ProducerUse};
 pub use quota::Direction;
 pub use rules::{Need, Rule};
 

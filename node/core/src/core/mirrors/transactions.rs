@@ -22,6 +22,7 @@ use crate::{
     core::ask_each,
     failure::Failure,
     request::context::CallContext,
+    support::list::abridged,
 };
 use imprint_mirror::{OpenTransaction, ReadError, SourceError};
 use imprint_proto::v1;
@@ -99,16 +100,8 @@ pub(super) async fn lasting(
     open.into_iter().filter_map(with_id).collect()
 }
 
-fn list(mut items: impl Iterator<Item = String>) -> String {
-    let first = Vec::from_iter(items.by_ref().take(MAX_LISTED)).join(", ");
-    match items.count() {
-        0 => first,
-        more => format!("{first} and {more} more"),
-    }
-}
-
 fn warning(link: &str, open: &[(u64, OpenTransaction)], report: &MirrorReport) -> Finding {
-    let listed = list(open.iter().map(|(id, one)| {
+    let listed = open.iter().map(|(id, one)| {
         let end = report
             .partitions
             .get(id)
@@ -124,7 +117,8 @@ fn warning(link: &str, open: &[(u64, OpenTransaction)], report: &MirrorReport) -
             "{} with up to {count} record(s) in {topic}/{partition} from offset {first_offset}",
             describe(name)
         )
-    }));
+    });
+    let listed = abridged(listed, MAX_LISTED);
     let text = format!("open at the source: {listed}. A timeout there would lose those records");
     let finding = Finding::new(
         Code::OpenTransaction,
@@ -202,7 +196,7 @@ impl Mirrors {
             if !aborted.is_empty() {
                 let text = format!(
                     "a promotion has waited for {}, which the source then aborted. Those records are on neither side",
-                    list(aborted.into_iter())
+                    abridged(aborted.into_iter(), MAX_LISTED)
                 );
                 let finding = about(Code::AbortedTransaction, text).way_on(
                     "make sure that their application writes them again, and pass --accept-aborted",

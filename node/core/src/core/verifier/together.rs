@@ -58,7 +58,7 @@ impl Verifier {
         }
         let access = &self.node.access;
         if !tickets.is_empty()
-            && let Some(key) = self.authorized.missing(access, context, producer.id)
+            && let Some(key) = self.unauthorized(producer.id, None, context)
             && access.may(context, Right::Write, Resource::TransactionalId(id))
         {
             self.authorized.insert(key);
@@ -97,12 +97,7 @@ impl Verifier {
             marker_number,
             others: ids[1..].to_vec(),
         };
-        let unauthorized = match marker_number {
-            Some(_) => None,
-            None => self
-                .authorized
-                .missing(&self.node.access, context, producer.id),
-        };
+        let unauthorized = self.unauthorized(producer.id, marker_number, context);
         match self.verify(&query, context).await {
             Ok(verified) => {
                 if let Some(key) = unauthorized {

@@ -1,0 +1,10 @@
+//! Lists in messages.
+
+/// Names at most `most` items, and counts the rest: "a, b and 3 more".
+pub fn abridged(mut items: impl Iterator<Item = String>, most: usize) -> String {
+    let named = Vec::from_iter(items.by_ref().take(most)).join(", ");
+    match items.count() {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    }
+}

@@ -1,4 +1,5 @@
 //! No product crate has a dependency cycle between its top-level modules, and no Kafka handler bypasses the rights checks.
+//! The parts of `core` follow the order in its header.
 //! Only the listed files add methods to `Core`, and to raft's `Group`, `Groups` and `Journal`.
 //!
 //! Dependencies are read from the paths in the source. Comments, tests and hidden re-exports of former paths don't count.
@@ -24,50 +25,91 @@ fn words(code: &str) -> impl Iterator<Item = &str> {
         .filter(|word| !word.is_empty())
 }
 
-/// The first segments of a path or use tree: `a` and `d` of `{a::{b, c}, d}`.
-fn heads(tree: &str) -> Vec<&str> {
-    let (mut heads, mut depth) = (Vec::from_iter(words(tree).next()), 0);
+/// The text from each branch of a path or use tree on: from `a` and from `d` in `{a::{b, c}, d}`.
+fn branches(tree: &str) -> Vec<&str> {
+    let (mut branches, mut depth) = (vec![tree.trim_start_matches('{').trim_start()], 0);
     for (at, c) in tree.char_indices() {
         depth += i32::from(c == '{') - i32::from(c == '}');
         match (depth, c) {
             (0, _) => break,
-            (1, ',') => heads.extend(words(tree[at..].split('}').next().unwrap_or("")).next()),
+            (1, ',') => branches.push(tree[at + 1..].trim_start()),
             _ => {}
         }
     }
-    heads
+    branches.retain(|branch| !branch.starts_with('}'));
+    branches
 }
 
-/// The names at the crate root that a module and its submodules use.
-fn used_by(path: &Path, depth: usize, used: &mut BTreeSet<String>) {
+/// The first segment of a branch.
+fn head(branch: &str) -> &str {
+    let end = branch.find(|c: char| !c.is_alphanumeric() && c != '_' && c != '*');
+    &branch[..end.unwrap_or(branch.len())]
+}
+
+/// A directory whose modules are compared.
+struct Scope<'a> {
+    dir: &'a Path,
+    /// The top-level module that the directory holds; `None` for a crate's root.
+    module: Option<&'a str>,
+    /// The files whose imports don't count.
+    exempt: &'a [&'a str],
+}
+
+/// The name of a `mod.rs` among the modules of its directory.
+const ROOT: &str = "mod";
+
+fn is_test_code(name: &str) -> bool {
+    name.ends_with("tests") || name == "fake"
+}
+
+/// The names at the scope's root that a module and its submodules use.
+fn used_by(scope: &Scope<'_>, path: &Path, depth: usize, used: &mut BTreeSet<String>) {
     let name = path.file_stem().expect("a name").to_string_lossy();
-    if name.ends_with("tests") || name == "fake" {
+    if is_test_code(&name) || scope.exempt.iter().any(|file| scope.dir.join(file) == path) {
         return;
     }
     if let Ok(entries) = fs::read_dir(path) {
-        return entries.for_each(|entry| used_by(&entry.expect("listed").path(), depth + 1, used));
+        return entries
+            .for_each(|entry| used_by(scope, &entry.expect("listed").path(), depth + 1, used));
     }
     let up_to_root = "super::".repeat(depth - usize::from(name == "mod"));
     for code in statements(path)
         .iter()
         .filter(|code| !code.contains("#[doc(hidden)] pub use"))
     {
-        let trees = code
-            .split("crate::")
-            .skip(1)
-            .chain(code.split(&up_to_root).skip(1));
-        used.extend(trees.flat_map(heads).map(str::to_owned));
+        if up_to_root.is_empty() {
+            let paths = code.split("::").zip(code.split("::").skip(1));
+            used.extend(paths.filter_map(|(before, _)| Some(words(before).last()?.to_owned())));
+            continue;
+        }
+        let code = code.replace("pub(in crate::", "");
+        let mut found = Vec::from_iter(code.split("crate::").skip(1).flat_map(branches));
+        if let Some(module) = scope.module {
+            let inside = found.into_iter().filter(|branch| head(branch) == module);
+            let trees = inside.map(|branch| branch[module.len()..].strip_prefix("::"));
+            found = Vec::from_iter(trees.flat_map(|tree| branches(tree.unwrap_or("self"))));
+        }
+        found.extend(code.split(&up_to_root).skip(1).flat_map(branches));
+        used.extend(found.into_iter().map(|branch| head(branch).to_owned()));
     }
 }
 
-fn dependencies(src: &Path) -> Edges {
+fn crate_dependencies(src: &Path) -> Edges {
+    dependencies(&Scope {
+        dir: src,
+        module: None,
+        exempt: &[],
+    })
+}
+
+fn dependencies(scope: &Scope<'_>) -> Edges {
     let mut modules: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for entry in fs::read_dir(src).expect("a crate") {
+    for entry in fs::read_dir(scope.dir).expect("a directory") {
         let path = entry.expect("listed").path();
         let name = path.file_stem().expect("a name").to_string_lossy().into();
-        used_by(&path, 1, modules.entry(name).or_default());
+        used_by(scope, &path, 1, modules.entry(name).or_default());
     }
-    let root = statements(&src.join("lib.rs"));
+    let root = statements(&scope.dir.join(scope.module.map_or("lib.rs", |_| "mod.rs")));
     let exports = || {
         root.iter()
             .filter_map(|code| Some(code.split_once("use ")?.1))
@@ -84,9 +126,11 @@ fn dependencies(src: &Path) -> Edges {
             .last()
             .map(str::to_owned)
     };
+    // Any other name is defined in a module's root. In a crate's root, it comes from another crate.
+    let owner = |name: &str| module_of(name).or(scope.module.map(|_| ROOT.to_owned()));
     let edges = modules.iter().flat_map(|(from, used)| {
         used.iter()
-            .filter_map(|name| Some((from.clone(), module_of(name)?)))
+            .filter_map(|name| Some((from.clone(), owner(name)?)))
     });
     edges.filter(|(from, to)| from != to).collect()
 }
@@ -118,7 +162,7 @@ fn no_product_crate_has_a_cycle_between_top_level_modules() {
         "node/schemas",
     ]
     .map(|name| {
-        let edges = dependencies(&workspace.join(name).join("src"));
+        let edges = crate_dependencies(&workspace.join(name).join("src"));
         assert!(!edges.is_empty(), "no dependency was found in {name}");
         (name, cycles(edges))
     });
@@ -138,7 +182,86 @@ fn a_cycle_is_found_through_use_trees_relative_paths_and_re_exports() {
         fs::write(src.path().join(file), code).expect("written");
     }
     let expected = [("a", "b"), ("b", "c"), ("c", "a")].map(|(a, b)| (a.into(), b.into()));
-    assert_eq!(cycles(dependencies(src.path())), Edges::from(expected));
+    assert_eq!(
+        cycles(crate_dependencies(src.path())),
+        Edges::from(expected)
+    );
+}
+
+/// The rows of the diagram in the header of `core/mod.rs`, from the top. A row's label ends before its tenth column.
+fn rows_of_core(dir: &Path) -> Vec<Vec<String>> {
+    let text = fs::read_to_string(dir.join("mod.rs")).expect("a source file");
+    let lines = text.lines().map_while(|line| line.strip_prefix("//!"));
+    let diagram = lines.skip_while(|line| *line != " ```text").skip(1);
+    let rows = diagram.take_while(|line| *line != " ```");
+    rows.map(|row| {
+        words(&row[10..])
+            .map(|part| part.replace("Core", ROOT))
+            .collect()
+    })
+    .collect()
+}
+
+/// The dependencies that don't lead to a lower row. Without any, there is no cycle either.
+fn against_the_order(edges: &Edges, rows: &[Vec<String>]) -> Vec<String> {
+    let row_of = |part: &String| rows.iter().position(|row| row.contains(part)).expect(part);
+    let found = edges.iter().filter(|(from, to)| row_of(from) >= row_of(to));
+    found.map(|(from, to)| format!("{from} → {to}")).collect()
+}
+
+#[test]
+fn each_part_of_core_imports_only_the_rows_below_it() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("core/src/core");
+    let edges = dependencies(&Scope {
+        dir: &dir,
+        module: Some("core"),
+        // The table of internal topics names each one's driver, and gives it the `Core`.
+        exempt: &["replicated/table.rs"],
+    });
+    let rows = rows_of_core(&dir);
+    let parts = BTreeSet::from_iter(edges.iter().flat_map(|(from, to)| [from, to]));
+    let mut listed = Vec::from_iter(rows.iter().flatten());
+    listed.sort();
+    assert_eq!(
+        listed,
+        Vec::from_iter(parts),
+        "the header of core/mod.rs must list each part once"
+    );
+    let found = against_the_order(&edges, &rows);
+    assert!(
+        found.is_empty(),
+        "the imports {found:?} go against the header of core/mod.rs: move what the parts share below both"
+    );
+}
+
+#[test]
+fn an_import_against_the_order_is_found_without_a_cycle() {
+    let dir = tempfile::tempdir().expect("dir");
+    fs::create_dir(dir.path().join("c")).expect("made");
+    for (file, code) in [
+        ("mod.rs", "pub use b::B; pub struct Core(a::A);"),
+        ("a.rs", "use crate::{b::Other, core::{c::C}};"),
+        ("b.rs", "pub(in crate::core) struct B;"),
+        ("c/mod.rs", "use crate::{x, core::{B, d}};"),
+        ("c/exempt.rs", "use crate::core::a::A;"),
+        ("c/inner.rs", "use super::{a, C}; use super::super::e::E;"),
+        ("d.rs", "use super::Core;"),
+        ("e.rs", "use super::*;"),
+        ("f.rs", "use crate::core;"),
+    ] {
+        fs::write(dir.path().join(file), code).expect("written");
+    }
+    let edges = dependencies(&Scope {
+        dir: dir.path(),
+        module: Some("core"),
+        exempt: &["c/exempt.rs"],
+    });
+    let rows = ["a", "mod", "b", "c d", "e f"].map(|row| words(row).map(str::to_owned).collect());
+    let found = against_the_order(&edges, &rows);
+    assert_eq!(
+        found,
+        ["c → b", "c → d", "d → mod", "e → mod", "f → mod", "mod → a"]
+    );
 }
 
 /// The name and product code of each file below a path, without white space.

@@ -1,11 +1,32 @@
 //! Request handling, independent of the protocol that a request arrived by.
 //!
+//! Each module of this directory is a *part*, and this file assembles them into [`Core`]. A part imports only parts in lower rows:
+//!
 //! ```text
-//! Core ─▶ mirrors ─▶ queues, transactions ─▶ produce, fetch, admin, coordinator, schemas ─▶ control ─▶ routing ─▶ local
+//! entry     dispatch  released  stalls
+//!           calls
+//!           front
+//!           Core
+//! services  admin  operations
+//!           health
+//!           backup  mirrors  readers
+//!           queues  transactions
+//!           coordinator  schemas
+//!           fetch  membership  produce  replicated  users
+//! cluster   base  carried
+//!           control  disk_guard  hosted  verifier
+//!           routing
+//! node      configs  forwarded  reach  streams
+//!           local
+//!           access  batch_size  duties
+//!           found  parts
 //! ```
 //!
-//! [`Core`] is the front that the listeners and the handler of forwarded requests share. Each part behind it is a type that uses only
-//! parts to its right. Requests and responses are the messages of the public API; every method validates what it uses.
+//! `node/tests/server/layering.rs` checks the imports against these rows. The one exception is `replicated/table.rs`, which names
+//! the driver of each internal topic. The test cannot see a method call, so a method that a part adds to a lower part's type is only
+//! for that part and those above it.
+//!
+//! Requests and responses are the messages of the public API; every method validates what it uses.
 //!
 //! Invariants:
 //! * A write is repeated inside the node only after a failure that says that nothing was done.

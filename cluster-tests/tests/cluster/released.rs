@@ -111,6 +111,7 @@ async fn key_order_and_protection_survive_an_upgrade_from_the_last_release() {
     ok(&cluster, "topic alter kept --set protected=true");
     // Only the release accepts this.
     ok(&cluster, "topic alter kept --set segment_ms=1h");
+    cluster.set(&[("IMPRINT_CLUSTER_MAX_VERSION", "7")]);
     let after_restart = async |cluster: &Cluster, pass, id: u64| {
         ordered::check(cluster).await;
         says(cluster, "topic delete kept --yes", 1, "protected=true");

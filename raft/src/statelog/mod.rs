@@ -292,6 +292,12 @@ impl StateLog {
         self.wal.enable(wal_bytes, true, entropy);
     }
 
+    /// Lets the write-ahead log compress its frames. Binaries before logical version 8 would end their replay at the first such frame.
+    #[doc(hidden)]
+    pub fn compress_shared_syncs(&self) {
+        self.wal.enable_compression();
+    }
+
     /// The size of one copy.
     pub fn len_bytes(&self) -> u64 {
         self.inner.lock().files.len

@@ -15,7 +15,7 @@ use imprint_raft::offline::check::{self, Options, Verdict};
 use imprint_raft::seams::Entropy;
 
 use crate::journal_support::{
-    ManualOffload, admit_for, append, blank, data, io_on, read_all, small,
+    ManualOffload, admit_for, append, at, batch_for, blank, data, io_on, read_all, small,
 };
 
 const GROUPS: u64 = 4;
@@ -160,6 +160,19 @@ impl Node {
     fn flush_marks(&self) {
         self.state.flush_lazy();
         self.jobs.run_all();
+    }
+
+    /// Appends batches that fill a compressible frame in each round.
+    fn produce_compressed(&mut self, rounds: u64) -> Option<()> {
+        self.state.compress_shared_syncs();
+        (0..rounds).try_for_each(|_| {
+            self.append_all(|group, index| NewEntry::Admit {
+                pos: at(1, index),
+                batch: batch_for(group, index, 1, 1200),
+                expected_offset: None,
+                turn: None,
+            })
+        })
     }
 
     fn assert_survives(&self, disk: &SimDisk) {
@@ -474,13 +487,90 @@ fn the_offline_check_expects_the_replay() {
     );
 }
 
-/// `UPDATE_CORPUS=1` writes the fixture if it is missing.
+/// The bytes of the log's files that are not zero.
+fn used_bytes(disk: &SimDisk) -> usize {
+    let paths = files(disk, "wal");
+    let contents = paths.iter().flat_map(|path| disk.contents(path).unwrap());
+    contents.filter(|byte| *byte != 0).count()
+}
+
+#[test]
+fn compressed_frames_are_smaller_and_an_erasure_zeroes_them() {
+    let disk = SimDisk::new();
+    let mut node = Node::sharing(&disk, ROOMY);
+    let before = used_bytes(&disk);
+    node.produce_compressed(10).unwrap();
+    let payloads = 10 * GROUPS as usize * 1200;
+    assert!((before + 1000..before + payloads / 4).contains(&used_bytes(&disk)));
+    let deleted = node.journals.pop().unwrap();
+    node.acknowledged.pop();
+    node.wait(deleted.drop_group()).unwrap();
+    assert!(used_bytes(&disk) < before + 200, "{}", used_bytes(&disk));
+    node.assert_survives(&disk);
+}
+
+#[test]
+fn compression_puts_off_no_checkpoint() {
+    let disk = SimDisk::new();
+    let mut node = Node::sharing(&disk, ROOMY);
+    let salts = || {
+        let paths = files(&disk, "wal");
+        Vec::from_iter(
+            paths
+                .iter()
+                .map(|path| disk.contents(path).unwrap()[8..16].to_vec()),
+        )
+    };
+    node.produce_compressed(1).unwrap();
+    let before = salts();
+    node.produce_compressed(30).unwrap();
+    assert_ne!(salts(), before);
+}
+
+#[test]
+fn a_power_loss_at_any_change_keeps_every_compressed_batch() {
+    for change in 0.. {
+        let disk = SimDisk::new();
+        let mut node = Node::sharing(&disk, 4 * TIGHT);
+        disk.power_off_at(disk.changes() + change / 3);
+        let finished = node.produce_compressed(10);
+        disk.crash(
+            change,
+            [Loss::DropAll, Loss::Tear, Loss::KeepSome][change as usize % 3],
+        );
+        let found = Node::open(&disk).unwrap().acknowledged;
+        for (found, acknowledged) in found.iter().zip(&node.acknowledged) {
+            assert!(found.starts_with(acknowledged), "change {change}");
+        }
+        if finished.is_some() {
+            break;
+        }
+    }
+}
+
 #[test]
 fn a_log_of_logical_version_3_is_replayed() {
-    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/wal-v3");
+    assert_replayed("wal-v3", after_power_loss);
+}
+
+#[test]
+fn a_log_of_logical_version_8_is_replayed() {
+    assert_replayed("wal-v8", |disk| {
+        let mut node = Node::sharing(disk, 64 << 10);
+        node.produce_compressed(3).unwrap();
+        node.flush_marks();
+        disk.crash(0, Loss::DropAll);
+        node
+    });
+}
+
+/// `UPDATE_CORPUS=1` writes the fixture if it is missing.
+fn assert_replayed(fixture: &str, write: impl Fn(&SimDisk) -> Node) {
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
+    let fixture = fixtures.join(fixture);
     let is_new = std::env::var_os("UPDATE_CORPUS").is_some() && !fixture.exists();
     let (today, stored) = (SimDisk::new(), SimDisk::new());
-    let expected = after_power_loss(&today).acknowledged;
+    let expected = write(&today).acknowledged;
     for path in today.files() {
         let file = fixture.join(path.strip_prefix(data()).unwrap());
         if is_new {

@@ -11,7 +11,7 @@ use crate::core::Core;
 use crate::disk_space::{Floors, FloorsError};
 use crate::tasks::{disk_monitor::keep_reserve, tiering::hold_if_restored};
 use crate::version::{
-    EARLIEST, LATEST, MANIFEST_CHANGES, RECORD_TIME_INDEX, SHARED_SYNCS, feature,
+    EARLIEST, LATEST, MANIFEST_CHANGES, RECORD_TIME_INDEX, SHARED_SYNCS, WAL_COMPRESSION, feature,
     mark::{self, StartError},
 };
 use imprint_proto::ids::NodeId;
@@ -125,7 +125,7 @@ impl Storage {
     }
 }
 
-/// Enables the write-ahead log once no binary without it can start in this directory.
+/// Enables the write-ahead log, and then its compression, each once no binary without it can start in this directory.
 pub(super) async fn share_syncs(
     state: Arc<StateLog>,
     core: Arc<Core>,
@@ -143,6 +143,10 @@ pub(super) async fn share_syncs(
             true => state.share_syncs_growing(wal_bytes, entropy),
             false => state.share_syncs(wal_bytes, entropy),
         }
+    }
+    let active = states.wait_for(|state| state.versions.is_on(WAL_COMPRESSION));
+    if active.await.is_ok() {
+        state.compress_shared_syncs();
     }
 }
 

@@ -149,6 +149,8 @@ pub const QUEUE_RETRIES: &str = "queue-retries";
 pub const KEY_ORDER: &str = "key-order";
 /// The topic setting `protected`.
 pub const TOPIC_PROTECTION: &str = "topic-protection";
+/// Frames of the write-ahead log may be compressed.
+pub const WAL_COMPRESSION: &str = "wal-compression";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -434,6 +436,12 @@ pub const FEATURES: &[Feature] = &[
         always: true,
         about: "a topic can refuse deletions, trims and changes of settings that would delete records",
     },
+    Feature {
+        name: WAL_COMPRESSION,
+        since: 8,
+        always: true,
+        about: "the write-ahead log is compressed, so small batches take less of a volume's rate",
+    },
 ];
 
 const fn newest(features: &[Feature]) -> u32 {
@@ -611,7 +619,7 @@ mod tests {
     #[test]
     fn a_released_version_gains_no_feature() {
         let count = |version| FEATURES.iter().filter(|one| one.since == version).count();
-        assert_eq!([2, 3, 4, 5, 6].map(count), [4, 8, 16, 8, 5]);
+        assert_eq!([2, 3, 4, 5, 6, 7].map(count), [4, 8, 16, 8, 5, 6]);
     }
 
     #[test]

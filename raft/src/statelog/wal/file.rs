@@ -32,6 +32,8 @@ pub(super) struct WalFile {
     file: Option<Arc<dyn DiskFile>>,
     salt: u64,
     free_range: Range<u64>,
+    /// What compression has saved since the last checkpoint. It counts as used, so that it lengthens no replay.
+    saved_bytes: u64,
     /// The writes since the last checkpoint.
     places: Vec<Place>,
     /// The writes before it that were neither zeroed nor, at that time, overwritten.
@@ -51,6 +53,7 @@ impl WalFile {
             file: None,
             salt: 0,
             free_range: 0..0,
+            saved_bytes: 0,
             places: Vec::new(),
             old_places: Vec::new(),
             unsynced_segments: BTreeMap::new(),
@@ -80,7 +83,9 @@ impl WalFile {
     /// Writes and syncs a frame. Returns false if this file or the disk is full, or the file is not created yet.
     pub fn append(&mut self, frame: &mut Frame, writes: &[UnsyncedWrite]) -> io::Result<bool> {
         let end = self.free_range.start + frame.len();
-        let Some(file) = self.file.as_ref().filter(|_| end <= self.free_range.end) else {
+        let saved_bytes = self.saved_bytes + frame.plain_len() - frame.len();
+        let fits = end + saved_bytes <= self.free_range.end;
+        let Some(file) = self.file.as_ref().filter(|_| fits) else {
             return Ok(false);
         };
         self.unsynced_segments.extend(
@@ -103,19 +108,24 @@ impl WalFile {
             Err(error) if is_no_space(&error) => return Ok(false),
             written => written?,
         }
-        self.free_range.start = end;
+        (self.free_range.start, self.saved_bytes) = (end, saved_bytes);
         if !crate::planted::Bug::AckBeforeSync.is_planted() {
             file.sync_data()?;
         }
         Ok(true)
     }
 
-    /// Overwrites these Raft groups' writes in the frames that a checkpoint has invalidated. A replay reads none of those, so a
-    /// crash here is harmless.
-    pub fn zero_old_writes(&mut self, groups: &BTreeSet<u64>) -> io::Result<()> {
+    fn forget_overwritten(&mut self) {
         let live_end = self.free_range.start;
         self.old_places
             .retain(|place| u64::from(place.end) > live_end);
+    }
+
+    /// Overwrites these Raft groups' writes in the frames that a checkpoint has invalidated. A replay reads none of those, so a
+    /// crash here is harmless.
+    pub fn zero_old_writes(&mut self, groups: &BTreeSet<u64>) -> io::Result<()> {
+        self.forget_overwritten();
+        let live_end = self.free_range.start;
         let doomed = self
             .old_places
             .iter()
@@ -194,10 +204,9 @@ impl WalFile {
         file.write_all_at(&[&MAGIC, &salt.to_le_bytes()], 0)?;
         file.sync_data()?;
         let bytes = grow(file.as_ref(), bytes)?;
-        let live_end = self.free_range.start;
-        self.old_places
-            .retain(|place| u64::from(place.end) > live_end);
+        self.forget_overwritten();
         self.old_places.append(&mut self.places);
+        self.saved_bytes = 0;
         (self.salt, self.free_range, self.needs_checkpoint) = (salt, FIRST_FRAME_POS..bytes, false);
         Ok(())
     }

@@ -11,6 +11,8 @@
 //! A checkpoint costs a sync for each segment, however little that has got. So the files may grow with the Raft groups that they
 //! cover, which keeps the syncs per byte low.
 //!
+//! Frames that shrink are compressed, since a volume limits bytes as well as operations.
+//!
 //! A checkpoint leaves the old frames in the file. [`Wal::erase_group`] zeroes a Raft group's, so that no value outlives its compaction here.
 
 mod file;
@@ -39,6 +41,8 @@ const MIN_CONCURRENT_SYNCERS: usize = 3;
 const MAX_UNSHARED_SYNCS: u32 = 64;
 /// No more writes are added to a frame once it has this size.
 const MAX_FRAME_BYTES: u64 = 1 << 20;
+/// After a frame that did not shrink, so many are written without an attempt.
+const FRAMES_BETWEEN_ATTEMPTS: u32 = 15;
 /// Places in a file have 32 bits.
 const MAX_FILE_BYTES: u64 = 1 << 31;
 /// A growing file gets its first size once more for each `GROUPS_PER_SIZE` Raft groups above `GROUPS_WITHOUT_GROWTH`.
@@ -103,6 +107,8 @@ struct SyncQueue {
     job_running: bool,
     unshared_syncs_until_bypass: u32,
     current_file: usize,
+    /// `None` while compression is off.
+    frames_until_attempt: Option<u32>,
 }
 
 impl Wal {
@@ -128,6 +134,10 @@ impl Wal {
                 entropy,
             });
         }
+    }
+
+    pub(super) fn enable_compression(&self) {
+        self.queue.lock().frames_until_attempt.get_or_insert(0);
     }
 
     pub fn register_syncer(&self) -> SyncerGuard {
@@ -231,6 +241,7 @@ impl Wal {
             }
             let served = writes.len();
             if served > 0 {
+                self.compress(&mut frame);
                 let outcome = self.append(&mut frame, &writes);
                 writes.into_iter().for_each(|write| (write.done)(outcome));
             }
@@ -244,6 +255,17 @@ impl Wal {
                 return;
             }
         }
+    }
+
+    fn compress(&self, frame: &mut Frame) {
+        let waiting = self.queue.lock().frames_until_attempt;
+        let next = match waiting.filter(|_| frame.is_compressible()) {
+            None => return,
+            Some(0) if frame.compress() => return,
+            Some(0) => FRAMES_BETWEEN_ATTEMPTS,
+            Some(frames) => frames - 1,
+        };
+        self.queue.lock().frames_until_attempt = Some(next);
     }
 
     fn append(self: &Arc<Self>, frame: &mut Frame, writes: &[UnsyncedWrite]) -> WalOutcome {

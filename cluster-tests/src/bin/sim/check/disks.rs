@@ -78,8 +78,13 @@ fn wal_writes(file: &[u8], mut visit: impl FnMut(&str, usize, &[u8])) -> Option<
     let salt = file.strip_prefix(b"IMwal\0\0\x01")?.try_get_u64_le().ok()?;
     let mut frames = file.get(4096..)?;
     loop {
-        let (checksum, mut writes) = (frames.try_get_u64_le().ok()?, field(&mut frames)?);
-        (xxh3_64_with_seed(writes, salt) == checksum).then_some(())?;
+        let (checksum, length) = (frames.try_get_u64_le().ok()?, frames.try_get_u32_le().ok()?);
+        let compressed = length & 1 << 31;
+        let body = frames.split_off(..(length ^ compressed) as usize)?;
+        (xxh3_64_with_seed(body, salt ^ u64::from(compressed)) == checksum).then_some(())?;
+        let plain = (compressed != 0).then(|| lz4_flex::decompress_size_prepended(body));
+        let plain = plain.transpose().expect("its checksum is valid");
+        let mut writes = plain.as_deref().unwrap_or(body);
         while !writes.is_empty() {
             let (start, path) = (writes.get_u64_le(), field(&mut writes)?);
             visit(

@@ -161,6 +161,9 @@ pub enum Bug {
     /// A partial repair of the active segment drops the zeros in which its last batch ends.
     #[doc(hidden)]
     RepairDropsTrailingZeros,
+    /// A leadership transfer does not tell a restarted target that its log matches.
+    #[doc(hidden)]
+    TransferSkipsHeartbeat,
 }
 
 #[cfg(debug_assertions)]

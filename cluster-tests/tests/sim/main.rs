@@ -81,6 +81,12 @@ fn a_suspect_replica_and_a_new_volume_leave_no_raft_group_without_a_leader() {
 }
 
 #[test]
+fn idle_partitions_move_promptly_to_a_restarted_node() {
+    let run = sim(&["--seed", "0", "--scenario", "idle-transfers"]);
+    assert!(run.status.success(), "{}", text(&run.stderr));
+}
+
+#[test]
 fn records_expire_while_settings_change_and_the_controller_is_repaired() {
     let history = repeatable_history(&["--seed", "8", "--expiry"]);
     assert_counted(

@@ -140,6 +140,7 @@ forced_bugs! {
 forced_bugs! {
     #[ignore = "slow: the stage planted-bugs runs it"]
     an_unsynced_vote_is_caught: "vote-not-synced" by "I12" in "slow-election",
+    a_transfer_that_times_out_is_caught: "transfer-skips-heartbeat" by "I15" in "idle-transfers",
     an_unverified_read_is_caught: "skip-checksum" by "I14" in "flipped-bits",
     a_compaction_by_an_old_setting_is_caught: "unconfirmed-retention" by "I48" in "cut-off-compaction",
     a_deletion_by_a_damaged_header_is_caught: "unchecked-header" by "I48" in "aged-headers",

@@ -55,7 +55,7 @@ struct Cli {
     variant: Variant,
 }
 
-const BUGS: [(&str, Bug); 75] = [
+const BUGS: [(&str, Bug); 76] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("vote-not-synced", Bug::VoteNotSynced),
     ("serve-above-commit", Bug::ServeAboveCommit),
@@ -155,6 +155,7 @@ const BUGS: [(&str, Bug); 75] = [
     ("unconfirmed-retention", Bug::UnconfirmedRetention),
     ("unchecked-header", Bug::UncheckedHeader),
     ("repair-drops-trailing-zeros", Bug::RepairDropsTrailingZeros),
+    ("transfer-skips-heartbeat", Bug::TransferSkipsHeartbeat),
 ];
 
 /// What a history depends on besides the seed.

@@ -4,6 +4,7 @@ pub mod cuts;
 pub mod expiry;
 mod past;
 pub(crate) mod repair;
+pub(crate) mod transfers;
 
 use std::rc::Rc;
 

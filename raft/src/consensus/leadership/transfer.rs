@@ -32,7 +32,9 @@ impl Group {
         self.followers.pacing.hurry();
         // The target campaigns only once its log is known to match in this term. A restarted one that has had only node heartbeats
         // does not know that.
-        self.send_heartbeat();
+        if !crate::planted::Bug::TransferSkipsHeartbeat.is_planted() {
+            self.send_heartbeat();
+        }
         let (fit, caught_up) =
             tokio::join!(self.can_transfer_to(node), self.wait_for_catch_up(target));
         let Some(term) = self.leader_term() else {

@@ -62,6 +62,13 @@ pub(crate) fn slow_election() -> Plan {
         .with(Fault::Stop(Stop::Kill), Target::Leader, 500..2500)
 }
 
+/// A node restarts while its partitions are idle, and they stay so for `idle` more.
+pub(crate) fn idle_restart(node: Host, stop: Stop, idle: Millis) -> Plan {
+    let mut plan = Plan::calm(&[Role::Producer], 2000 + idle);
+    (plan.topics[0].partitions, plan.idle) = (12, 600..FOR_EVER);
+    plan.with(Fault::Stop(stop), Target::Node(node), 1000..2000)
+}
+
 /// Readers meet damaged batches that have left the tail cache, before the scrubber does.
 pub(crate) fn flipped_bits() -> Plan {
     let plan = Plan::calm(

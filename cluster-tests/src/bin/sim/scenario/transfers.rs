@@ -1,0 +1,42 @@
+//! A run in which a restarted node gets the leadership of idle partitions, as in a rolling restart (I15).
+
+use super::{PATIENCE, Scenario};
+use crate::check::Invariant::Liveness;
+use crate::check::audit;
+use crate::history::note;
+use crate::plan::forced::idle_restart;
+use crate::world::{Host, Millis, Rng, Stop, World, now};
+
+/// A few round trips and syncs. A transfer that times out takes a whole lease.
+const TRANSFER_WITHIN: Millis = 300;
+
+/// Returns only if every invariant has held.
+pub(crate) fn run(seed: u64) {
+    let (rng, target) = (Rng::new(seed), Host(3));
+    let stop = rng.pick(&[Stop::Graceful, Stop::Kill]);
+    let plan = idle_restart(target, stop, rng.within(1500..6000));
+    let world = World::new(plan.nodes, 0, &plan.node_settings(), &rng, &rng.fork());
+    let mut scenario = Scenario::new(world, &plan, rng);
+    scenario.set_up(&plan);
+    let clients = scenario.start_clients(&plan.roles, false);
+    scenario.inject_faults(&plan);
+    scenario.wait(Liveness, now() + PATIENCE, audit::unmet_readiness);
+    let partitions = scenario.shared.model.borrow().partitions();
+    for partition in partitions {
+        let (actor, asked) = (scenario.actor(), partition.clone());
+        scenario.world.spawn_client(async move {
+            let admin = actor.client.admin();
+            let transfer = admin.transfer_leader(&asked.topic, asked.index, Some(target.0), false);
+            let outcome = transfer.await.map(drop);
+            note!("{actor} has asked that {target} lead {asked}: {outcome:?}");
+        });
+        scenario.wait(Liveness, now() + TRANSFER_WITHIN, |world, _| {
+            let is_done = world.leader(partition.id) == Some(target);
+            (!is_done).then(|| format!("the transfer of {partition} to {target} is not done"))
+        });
+    }
+    scenario.recover(&clients);
+    scenario.audit();
+    // The process is about to exit, and nodes are not to be dropped outside of a crash.
+    std::mem::forget(scenario);
+}

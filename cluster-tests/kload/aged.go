@@ -19,7 +19,8 @@ var (
 	volumeRate    = flag.Float64("volume-rate", 125, "aged: the `MB/s` to which they are throttled")
 	preload       = flag.String("preload", "", "aged: the `library` built from preload/slow-syncs.c")
 	startKafka    = flag.Bool("start-kafka", false, "aged: compare with Kafka")
-	onlyShape     = flag.String("shape", "", "aged: only this shape, 300 or 6")
+	onlyShape     = flag.String("shape", "", "aged: only this shape: 300 or 6, or json or 1000, which run only on request")
+	syncKafka     = flag.Bool("sync-kafka", false, "aged: give Kafka's topic flush.messages=1")
 	onlySystem    = flag.String("only", "", "aged: only this system: Imprint, Kafka or Baseline")
 )
 
@@ -29,21 +30,29 @@ const (
 	stepLimit = 8 * time.Minute
 )
 
-var agedRows = []string{"control", "produce", "kill-start", "idle", "replay", "clean-start", "failover"}
+var agedRows = []string{"control", "produce", "kill-start", "idle", "replay", "rolling-restart", "clean-start", "failover"}
 
 type shape struct {
 	name       string
 	partitions int
 	configs    map[string]string
+	// verb is the command of DefaultClients.java that fills it.
+	verb string
 }
 
 // agedShapes scales the number of small partitions with the data, so that each keeps a closed segment.
 func agedShapes() []shape {
 	week := fmt.Sprint((7 * 24 * time.Hour).Milliseconds())
-	return []shape{
-		{"300", max(int(300**scale), replicas), map[string]string{"retention.ms": week, "segment.bytes": fmt.Sprint(4 << 20)}},
-		{"6", 6, map[string]string{"retention.ms": week}},
+	small := map[string]string{"retention.ms": week, "segment.bytes": fmt.Sprint(4 << 20)}
+	shapes := []shape{
+		{"300", max(int(300**scale), replicas), small, "write"},
+		{"6", 6, map[string]string{"retention.ms": week}, "write"},
 	}
+	if *onlyShape == "" {
+		return shapes
+	}
+	shapes = append(shapes, shape{"json", 300, small, "write-json"}, shape{"1000", 1000, small, "write-4k"})
+	return slices.DeleteFunc(shapes, func(s shape) bool { return s.name != *onlyShape })
 }
 
 func compareAged(rows []string) {
@@ -62,9 +71,9 @@ func compareAged(rows []string) {
 		clusters = append(clusters, agedCluster("Baseline", *baseline))
 	}
 	clusters = slices.DeleteFunc(clusters, func(c cluster) bool { return *onlySystem != "" && !strings.EqualFold(c.name, *onlySystem) })
-	shapes := slices.DeleteFunc(agedShapes(), func(s shape) bool { return *onlyShape != "" && s.name != *onlyShape })
+	shapes := agedShapes()
 	if len(clusters) == 0 || len(shapes) == 0 {
-		log.Fatal("-only must name one of the compared systems, and -shape must be 300 or 6")
+		log.Fatal("-only must name one of the compared systems, and -shape must be 300, 6, json or 1000")
 	}
 	devices := strings.Fields(*volumeDevices)
 	if len(devices) != replicas || *binaryPath == "" || *workDir == "" || *preload == "" || *rounds < 1 || *scale < 0.001 {
@@ -79,7 +88,7 @@ func compareAged(rows []string) {
 	results := map[string][][]figures{}
 	for _, s := range shapes {
 		for column, c := range clusters {
-			t := &turn{cluster: c, volumes: all, partitions: s.partitions}
+			t := &turn{cluster: c, volumes: all, partitions: s.partitions, verb: s.verb}
 			t.run(s, rows, func(row string, f figures) {
 				name := fmt.Sprint(s.partitions, ": ", row)
 				f.log(c, name)
@@ -117,6 +126,9 @@ func (t *turn) run(s shape, rows []string, report func(row string, f figures)) {
 	defer dissolve()
 	t.topic, _ = t.cluster.topic(t.partitions)
 	t.configure(t.topic, s.configs)
+	if *syncKafka && t.imprint == nil {
+		t.configure(t.topic, map[string]string{"flush.messages": "1"})
+	}
 	t.settle()
 	progress("limits", t.observeLimits(func() { t.measureRows(rows, progress) }))
 }
@@ -156,6 +168,9 @@ func (t *turn) measureRows(rows []string, report func(row string, f figures)) {
 	}
 	if wants("replay") {
 		report("replay", t.replay(records))
+	}
+	if wants("rolling-restart") && t.imprint != nil {
+		report("rolling-restart", t.restartInTurn())
 	}
 	for round := 0; round < repeats && (wants("clean-start") || wants("failover")); round++ {
 		if round > 0 {

@@ -1,6 +1,10 @@
 package main
 
 import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
 	"syscall"
 	"time"
 
@@ -29,7 +33,7 @@ func (t *turn) produce(records int) figures {
 func (t *turn) writeWithJava(records int) figures {
 	run := java()
 	meter, cpu, syncs := t.volumes.meter(), t.cpu(), readSyncs()
-	run(t.cluster, "write", t.topic, records)
+	run(t.cluster, t.verb, t.topic, records)
 	acknowledged := meter().seconds
 	t.awaitInSync()
 	t.volumes.each(volume.flush)
@@ -59,8 +63,56 @@ func (t *turn) restart(signal syscall.Signal) figures {
 		t.awaitReady()
 	})
 	f := figures{"until ready, s": u.seconds, "device MB read": u.mean.readMB, "device reads": u.mean.reads, "server CPU, s": t.cpu().Seconds()}
+	for _, pid := range t.pids {
+		const name = "peak memory of a server, MiB"
+		f[name] = max(f[name], float64(statusBytes(pid, "VmHWM"))/(1<<20))
+	}
 	t.settle()
 	return f
+}
+
+// restartInTurn drains, restarts and refills each of Imprint's nodes, while a few of the partitions are written to.
+func (t *turn) restartInTurn() figures {
+	const busyPartitions = 6
+	timeouts := func() (count int) {
+		for i := range replicas {
+			text, err := os.ReadFile(filepath.Join(*workDir, fmt.Sprint(t.name, "-", i+1, ".log")))
+			must(err)
+			count += strings.Count(string(text), "the leadership transfer timed out")
+		}
+		return count
+	}
+	busy, writer := *t, t.eagerWriter(10*time.Millisecond)
+	defer writer.Close()
+	busy.partitions = min(busyPartitions, t.partitions)
+	busy.writeToAll(writer)
+	done, longest := make(chan struct{}), make(chan time.Duration)
+	go func() {
+		for wait := time.Duration(0); ; {
+			select {
+			case <-done:
+				longest <- wait
+				return
+			case <-time.After(20 * time.Millisecond):
+				wait = max(wait, busy.writeToAll(writer))
+			}
+		}
+	}()
+	before, began := timeouts(), time.Now()
+	for i := range replicas {
+		id := fmt.Sprint(i + 1)
+		t.imprint.run("member", "drain", id, "--wait", "--timeout", stepLimit.String())
+		t.servers[i].stop(syscall.SIGTERM)
+		t.start()
+		t.imprint.run("member", "undrain", id)
+		t.settle()
+	}
+	close(done)
+	return figures{
+		"longest write, ms":        (<-longest).Seconds() * 1e3,
+		"transfers that timed out": float64(timeouts() - before),
+		"all nodes, s":             time.Since(began).Seconds(),
+	}
 }
 
 // idle covers one retention check. Imprint is restarted without its scrub, and afterwards with it.

@@ -32,6 +32,7 @@ type turn struct {
 	environment []string
 	topic       string
 	partitions  int
+	verb        string
 }
 
 // agedCluster describes a cluster on the volumes: Imprint's if there is a binary, and else Kafka's.

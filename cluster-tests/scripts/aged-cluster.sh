@@ -1,21 +1,26 @@
 #!/usr/bin/env bash
 # Fills three Imprint nodes on slow volumes and measures them with an empty page cache, in turns with Apache Kafka. Needs root.
 #
-# usage: aged-cluster.sh IMPRINT [-shape 300|6] [-only Imprint|Kafka|Baseline] [-scale F] [-rounds N] [-markdown FILE] [-json FILE] [ROW...]
+# usage: aged-cluster.sh IMPRINT [-shape 300|6|json|1000] [-only Imprint|Kafka|Baseline] [-sync-kafka] [-scale F] [-rounds N]
+#                        [-markdown FILE] [-json FILE] [ROW...]
 #
-# ROW          control, produce, kill-start, idle, replay, clean-start or failover; all by default.
+# ROW          control, produce, kill-start, idle, replay, rolling-restart, clean-start or failover; all by default.
+# -shape       300 and 6 partitions by default. json is 300 with JSON values, and 1000 has batches of at most 4 KiB.
+# -sync-kafka  Kafka syncs each write, with flush.messages=1.
 # -rounds      Imprint's failovers and clean starts; 3 by default.
 # AGAINST      kafka (the default), none, or the path of another Imprint binary.
 # VOLUME_RATE  What a volume reads, and what it writes, in MB/s; 125 by default.
+# VOLUME_IOPS  The reads, and the writes, that it takes in a second; no limit by default.
 # VOLUME_SIZE  6G by default, which leaves room for -scale 2. The three volumes are sparse files under TMPDIR.
 # PORT         The servers use ports PORT+10 to PORT+44; 31600 by default.
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-rate=${VOLUME_RATE:-125}
+rate=${VOLUME_RATE:-125} iops=${VOLUME_IOPS:-0}
 [[ -f ${1-} && -x $1 ]] || die "the first argument must be a release build of imprint"
 [[ $rate =~ ^[1-9][0-9]*$ ]] || die "VOLUME_RATE must be a whole number of MB/s, not $rate"
+[[ $iops =~ ^(0|[1-9][0-9]*)$ ]] || die "VOLUME_IOPS must be a whole number, not $iops"
 ((EUID == 0)) || die "needs root, for loop devices"
 
 work=$(mktemp -d)
@@ -35,15 +40,17 @@ choose_cgroups() {
   fi
 }
 
-# limit DEVICE BYTES_PER_SECOND, or 0 for no limit
+# limit DEVICE BYTES_PER_SECOND OPERATIONS_PER_SECOND, each 0 for no limit
 limit() {
   local number group
   number=$(<"/sys/block/${1#/dev/}/dev")
   for group in "${v1_groups[@]}"; do
     echo "$number $2" >"$group/blkio.throttle.read_bps_device"
     echo "$number $2" >"$group/blkio.throttle.write_bps_device"
+    echo "$number $3" >"$group/blkio.throttle.read_iops_device"
+    echo "$number $3" >"$group/blkio.throttle.write_iops_device"
   done
-  [[ -z $v2_group ]] || echo "$number rbps=${2/#0/max} wbps=${2/#0/max}" >"$v2_group/io.max"
+  [[ -z $v2_group ]] || echo "$number rbps=${2/#0/max} wbps=${2/#0/max} riops=${3/#0/max} wiops=${3/#0/max}" >"$v2_group/io.max"
 }
 
 # set_cache DEVICE MODE
@@ -56,12 +63,12 @@ add_volume() {
   device=$(losetup --find --show --direct-io=on --sector-size 4096 "$work/$1.img")
   devices+=("$device")
   set_cache "$device" "write through"
-  limit "$device" $((rate * 1000000))
+  limit "$device" $((rate * 1000000)) "$iops"
 }
 
 # A loop device keeps its settings when it is detached. The servers end with kload, but may hold their files a moment longer.
 remove_volume() {
-  limit "$1" 0
+  limit "$1" 0 0
   set_cache "$1" "write back"
   if findmnt --source "$1" >/dev/null; then until_true 60 umount "$1" || umount --lazy "$1"; fi
   losetup --detach "$1"

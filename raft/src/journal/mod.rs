@@ -75,8 +75,8 @@ pub use producers::{Judgement, ProducerRefusal, SpareTables, StoredBefore};
 pub use read::{ReadBatches, StampedRead};
 pub(crate) use recovery::foreign::{FileOrigin, misnamed_segments, names_in_order};
 pub use recovery::{Rescue, RescueError, StartCut};
+pub(crate) use repair::IntactBatch;
 pub use repair::{Mend, MendError, Mended, OfferError, RepairBatch, Wanted};
-pub(crate) use repair::{Neighbour, Neighbours};
 pub use scan::survey::{GoodRun, Pace, Piece};
 pub use segment::SegmentName;
 #[doc(hidden)]

@@ -5,7 +5,7 @@
 //! ones, the local ones are dropped: a segment of a foreign log has valid checksums too.
 //!
 //! A segment without a digest may be another log's, so it is the last resort. Its batches are used if a majority shares them, or
-//! if it agrees with the intact batches on both sides of the damage.
+//! if it agrees with the local intact batches: see [`super::unverified`].
 
 use std::sync::Arc;
 
@@ -132,7 +132,7 @@ pub(crate) async fn fetch_damaged_range(
             continue;
         }
         if !progress && !word_heard.rules_out_repair() {
-            let unverified = fetch_unverified(sources, wanted.offset, mend.neighbours()).await;
+            let unverified = fetch_unverified(sources, wanted.offset, mend.intact_batches()).await;
             let taken;
             (mend, taken) = offer_batches(io, mend, unverified).await?;
             progress = taken.accepted > 0;

@@ -73,7 +73,7 @@ impl DamagedLog {
                 .read(from_offset, max_bytes)
                 .map_err(format_error_chain),
             Self::Opened(journal) => journal
-                .read_repair_batches(from_offset, max_bytes, unverified)
+                .read_for_peer(from_offset, max_bytes, unverified)
                 .map_err(format_error_chain),
         }
     }
@@ -401,6 +401,12 @@ impl std::fmt::Display for UnavailableRange {
         }
         for (node, what) in &self.peer_errors {
             write!(f, "; node {node}: {what}")?;
+        }
+        if let LeaderVerdict::Trimmed { start_offset, .. } = self.leader_verdict {
+            write!(
+                f,
+                "; offsets below {start_offset} are trimmed, so giving those up loses no message"
+            )?;
         }
         Ok(())
     }

@@ -101,7 +101,7 @@ async fn read_log_reply(groups: &Groups, message: ReadLogMessage) -> Result<Vec<
         group.journal().next_offset(),
     );
     let journal = Arc::clone(group.journal());
-    let read = move || journal.read_repair_batches(from, max, message.unproved);
+    let read = move || journal.read_for_peer(from, max, message.unproved);
     let read = offloaded(group.journal().io(), read).await;
     let read = read.map_err(|e| e.to_string())?;
     let is_outside = matches!(

@@ -43,6 +43,8 @@ pub(crate) enum RepairReadMode {
     ConfirmLeader,
     /// Also batches from unverified segments. The caller must compare several replicas' replies.
     IncludeUnverified,
+    /// One batch of any segment, only to compare it with a local one. After a damaged range it has no term and index.
+    Sample,
 }
 
 /// The other replicas of one Raft group, from which a repair fetches data.
@@ -74,13 +76,14 @@ impl RepairSources {
         from_offset: u64,
         ask: RepairReadMode,
     ) -> Result<RepairReply, RepairRequestError> {
+        let is_sample = ask == RepairReadMode::Sample;
         let message = ReadLogMessage {
             group: self.group,
             from_offset,
-            max_bytes: MAX_REQUEST_BYTES,
+            max_bytes: if is_sample { 0 } else { MAX_REQUEST_BYTES },
             word: ask == RepairReadMode::ConfirmLeader,
             timeout_ms: REQUEST_TIMEOUT_MS,
-            unproved: ask == RepairReadMode::IncludeUnverified,
+            unproved: is_sample || ask == RepairReadMode::IncludeUnverified,
         };
         let reply = self
             .call(node, methods::READ_LOG, envelope::encode(&message))

@@ -1,22 +1,28 @@
 //! Fetches batches from segments without a digest, when no verified copy has them.
 //!
 //! A segment gets no digest if it is damaged when it closes, so after damage on all replicas none may have one. Valid checksums
-//! don't show that such a segment belongs to this log. Other replicas must confirm it, or the local batches beside the damage.
+//! don't show that such a segment belongs to this log. Other replicas must confirm it, or it must have this replica's intact batches too.
 
 use imprint_proto::ids::NodeId;
 
-use super::sources::{RepairReadMode, RepairSources};
-use crate::journal::{Neighbour, Neighbours, RepairBatch};
+use super::sources::{RepairReadMode, RepairRequestError, RepairSources};
+use crate::journal::{IntactBatch, RepairBatch};
+use crate::rpc::RpcError;
 
-/// The batches from `offset` on that a majority shares, or else those of a replica that agrees with the `neighbours`.
+/// The batches from `offset` on that a majority shares, or else those of a replica that has the local `intact` ones too.
 pub(super) async fn fetch_unverified(
     sources: &RepairSources,
     offset: u64,
-    neighbours: Neighbours,
+    intact: Vec<IntactBatch>,
 ) -> Vec<RepairBatch> {
-    let mut given = Vec::with_capacity(sources.nodes.len());
+    let (mut given, mut have_all_answered) = (Vec::new(), true);
     for node in sources.nodes_live_first() {
-        given.extend(read(sources, node, offset).await.map(|run| (node, run)));
+        let read = sources.read(node, offset, RepairReadMode::IncludeUnverified);
+        match read.await {
+            Ok(answer) => given.push((node, answer.batches)),
+            Err(RepairRequestError::Rpc(RpcError::Remote { .. })) => {}
+            Err(_) => have_all_answered = false,
+        }
     }
     let runs = Vec::from_iter(given.iter().map(|(_, run)| run.as_slice()));
     let shared = majority_prefix(&runs, sources.nodes.len() + 1);
@@ -24,19 +30,16 @@ pub(super) async fn fetch_unverified(
         return shared;
     }
     for (node, mut run) in given.into_iter().filter(|(_, run)| !run.is_empty()) {
-        if let Some(after) = neighbours.after {
-            run.retain(|one| one.batch.base_offset() < after.offset);
+        match last_shared(sources, node, &intact).await {
+            // Two logs that share a batch share all before it.
+            Some(last) if last > offset => run.retain(|one| one.batch.base_offset() <= last),
+            // A copy from before a truncation would pass too, so a replica that may have a better one is waited for.
+            Some(_) if have_all_answered => {}
+            _ => continue,
         }
-        if agrees(sources, node, &run, neighbours).await {
-            return run;
-        }
+        return run;
     }
     Vec::new()
-}
-
-async fn read(sources: &RepairSources, node: NodeId, offset: u64) -> Option<Vec<RepairBatch>> {
-    let answer = sources.read(node, offset, RepairReadMode::IncludeUnverified);
-    Some(answer.await.ok()?.batches)
 }
 
 fn majority_prefix(runs: &[&[RepairBatch]], replicas: usize) -> Vec<RepairBatch> {
@@ -49,29 +52,17 @@ fn majority_prefix(runs: &[&[RepairBatch]], replicas: usize) -> Vec<RepairBatch>
     longest.unwrap_or_default()
 }
 
-/// Whether `node` has each neighbour that it can serve with the same server time, and `run` fits between them. Its own damage may
-/// hide a neighbour.
-async fn agrees(
-    sources: &RepairSources,
-    node: NodeId,
-    run: &[RepairBatch],
-    Neighbours { before, after }: Neighbours,
-) -> bool {
-    let mut is_confirmed = false;
-    for Neighbour { offset, stamp_us } in before.into_iter().chain(after) {
-        let Some(theirs) = read(sources, node, offset).await else {
-            return false;
-        };
-        match theirs.first().map(|one| one.batch.base_timestamp()) {
-            Some(theirs) if theirs != stamp_us => return false,
-            Some(_) => is_confirmed = true,
+/// The offset of the last of the `intact` batches that `node` has too; its own damage may hide some. `None` if it has none of them,
+/// has another batch at one of their offsets, or does not answer.
+async fn last_shared(sources: &RepairSources, node: NodeId, intact: &[IntactBatch]) -> Option<u64> {
+    let mut last = None;
+    for IntactBatch { offset, stamp_us } in intact {
+        let answer = sources.read(node, *offset, RepairReadMode::Sample).await;
+        match answer.ok()?.batches.first() {
+            Some(theirs) if theirs.batch.base_timestamp() != *stamp_us => return None,
+            Some(_) => last = Some(*offset),
             None => {}
         }
     }
-    // The repair itself refuses a batch that is older than the one before it.
-    let precedes = |after: Neighbour| {
-        let mut stamps = run.iter().map(|one| one.batch.base_timestamp());
-        stamps.all(|stamp_us| stamp_us <= after.stamp_us)
-    };
-    after.map_or(is_confirmed, precedes)
+    last
 }

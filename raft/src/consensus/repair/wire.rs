@@ -25,7 +25,7 @@ imprint_proto::envelope! {
         #[since(1)]
         timeout_ms: u32 = 0,
         /// Also return batches from unverified segments; the sender compares several replicas' replies. Older receivers ignore
-        /// this and return none of them.
+        /// this and return none of them. With `max_bytes` 0, the one batch may have term and index 0, if those are unknown.
         #[since(2)]
         unproved: bool = false,
     }

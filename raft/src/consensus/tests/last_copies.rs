@@ -68,7 +68,7 @@ impl Fixture {
 #[tokio::test(start_paused = true)]
 async fn segments_without_digests_complete_each_other() {
     let in_the_middle: [&[u64]; 3] = [&[2, 3], &[2, 4], &[1, 3, 4]];
-    // The only first batch is in a copy that can serve none of the others' intact batches.
+    // The only first batch is in a copy that is damaged right after it.
     let at_the_start: [&[u64]; 3] = [&[0, 1], &[0, 2], &[1, 2]];
     for batches in [in_the_middle, at_the_start] {
         let (mut fixture, right) = Fixture::with_closed_segments().await;
@@ -90,7 +90,7 @@ async fn another_logs_segment_is_no_last_copy() {
         let replaced = fixture.disks[&3].rewrite(&fixture.segments(3)[0], replace);
         replaced.expect("it is there");
         fixture
-            .damage_without_digests([&[lost], &[lost], &[5]])
+            .damage_without_digests([&[lost], &[lost], &[lost + 1]])
             .await;
         let damaged = fixture.contents(1, 0);
         tokio::time::sleep(Duration::from_secs(20)).await;
@@ -145,4 +145,24 @@ async fn no_log_is_reset_while_the_leader_cannot_read_the_trimmed_range_either()
     fixture.open(down).await.expect_err("it is damaged");
     fixture.until_all_have(&right).await;
     fixture.until_equal(&[1, 2, 3]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_error_after_a_digest_was_written_keeps_no_segment_from_being_replicated() {
+    let fixture = Fixture::start().await;
+    let replicas = fixture.cluster.open_group(GROUP).await;
+    let mut follows_digest = false;
+    fixture.disks[&1].set_fault(Some(Box::new(move |call, path| {
+        let fails = call == Call::SyncDir && std::mem::take(&mut follows_digest);
+        follows_digest |= call == Call::Rename && path.to_string_lossy().contains(".digest");
+        fails.then(|| io::Error::from_raw_os_error(libc::EIO))
+    })));
+    write_batches(&leader(&replicas), 20, 4 << 10).await;
+    let is_held_back = || replicas[&1].journal().first_unverified_index(0) != u64::MAX;
+    eventually!("the error is met", is_held_back()).await;
+    eventually!("the segment is replicated again", {
+        fixture.cluster.nodes[&1].groups.verify_segments().await;
+        !is_held_back()
+    })
+    .await;
 }

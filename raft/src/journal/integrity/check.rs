@@ -482,7 +482,8 @@ impl Journal {
             }
             let sealed_now = from == CheckSource::PageCache && !self.is_unverified(segment);
             match known {
-                Some(_) => {}
+                // An error may have hidden the digest, or come after it was written.
+                Some(_) => self.unverified_segments.forget(base_offset),
                 None if sealed_now => {
                     found.write(self.io.disk.as_ref(), self.io.cluster(), &segment.path())?
                 }

@@ -65,16 +65,9 @@ pub struct Wanted {
     pub upto_offset: u64,
 }
 
-/// The intact batches on both sides of the next range that a repair needs, within its segment.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Neighbours {
-    pub before: Option<Neighbour>,
-    pub after: Option<Neighbour>,
-}
-
-/// One offset of a batch, and its server time. No unrelated log has both.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Neighbour {
+/// One offset of an intact batch, and its server time. No unrelated log has both.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct IntactBatch {
     pub offset: u64,
     pub stamp_us: u64,
 }
@@ -323,17 +316,20 @@ impl Mend {
         })
     }
 
-    pub(crate) fn neighbours(&self) -> Neighbours {
+    /// Some intact batches of the segment, in order: the one before the wanted range, and both ends of the next valid runs.
+    pub(crate) fn intact_batches(&self) -> Vec<IntactBatch> {
+        const RUNS: usize = 4;
         let at = &self.validator;
-        let before = (at.next_offset > at.start_offset).then(|| Neighbour {
-            offset: at.next_offset - 1,
-            stamp_us: at.last_timestamp_us,
+        let before =
+            (at.next_offset > at.start_offset).then(|| (at.next_offset - 1, at.last_timestamp_us));
+        let after = self.valid_ranges_to_copy.iter().take(RUNS).flat_map(|run| {
+            [
+                (run.from_offset, run.first_stamp_us),
+                (run.to_offset - 1, run.last_stamp_us),
+            ]
         });
-        let after = self.valid_ranges_to_copy.front().map(|run| Neighbour {
-            offset: run.from_offset,
-            stamp_us: run.first_stamp_us,
-        });
-        Neighbours { before, after }
+        let all = before.into_iter().chain(after);
+        Vec::from_iter(all.map(|(offset, stamp_us)| IntactBatch { offset, stamp_us }))
     }
 
     /// Whether the scan of the old file has found an intact batch under one of these marks.

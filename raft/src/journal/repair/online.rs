@@ -130,8 +130,30 @@ impl Journal {
     }
 
     /// As [`Journal::read_for_repair`]. With `unproved` it also reads segments without a digest, for a caller that seeks other
-    /// evidence for their batches.
-    pub(crate) fn read_repair_batches(
+    /// evidence for their batches. If `max_bytes` is 0 too, a batch is served although damage before it hides its term and index.
+    pub(crate) fn read_for_peer(
+        &self,
+        from_offset: u64,
+        max_bytes: u64,
+        unproved: bool,
+    ) -> Result<Vec<RepairBatch>, ReadError> {
+        match self.read_repair_batches(from_offset, max_bytes, unproved) {
+            Err(ReadError::Corrupt(_)) if unproved && max_bytes == 0 => {
+                let read = self.read_stamped(from_offset, u64::MAX, 0);
+                let batches = read.map(|read| read.batches).unwrap_or_default();
+                Ok(Vec::from_iter(batches.into_iter().map(|batch| {
+                    RepairBatch {
+                        pos: LogPos::default(),
+                        segment_base: 0,
+                        batch,
+                    }
+                })))
+            }
+            read => read,
+        }
+    }
+
+    fn read_repair_batches(
         &self,
         from_offset: u64,
         max_bytes: u64,

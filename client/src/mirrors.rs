@@ -48,7 +48,7 @@ impl Mirrors {
         delete_link(DeleteLinkRequest) -> DeleteLinkResponse;
         /// The state and lag of links and their mirrors.
         list_links(ListLinksRequest) -> ListLinksResponse;
-        /// Lets halted or sealed mirrors try again.
+        /// Lets halted or sealing mirrors try again.
         resume(ResumeMirrorsRequest) -> ResumeMirrorsResponse;
         /// Applies the source's changes of settings that could delete records.
         accept_settings(AcceptMirrorSettingsRequest) -> AcceptMirrorSettingsResponse;

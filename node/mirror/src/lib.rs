@@ -26,6 +26,7 @@ pub use imprint::permitted_checkpoint;
 pub use kafka::{ClientCredentials, Token, TokenFetcher, TokenSource};
 pub use seams::Seams;
 pub use source::{
-    Access, Configs, GroupOffset, GroupQuery, LogEnd, LogEnds, OpenTransaction, Pace, ReadError,
-    Reader, Source, SourceError, SourceGroup, SourcePartition, SourceTopic, Survey, Wanted,
+    Access, Configs, GroupOffset, GroupQuery, LogEnd, LogEnds, OpenTransaction, Pace, RECREATED,
+    ReadError, Reader, Source, SourceError, SourceGroup, SourcePartition, SourceTopic, Survey,
+    Wanted,
 };

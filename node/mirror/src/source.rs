@@ -10,6 +10,9 @@ use std::{
     time::Duration,
 };
 
+/// How a halt's reason begins if the source's topic is another one now. A stored halt has only its text, so this never changes.
+pub const RECREATED: &str = "the topic was deleted and created again at the source";
+
 /// Why a call to a source failed. The message may contain the source's own text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -100,9 +103,7 @@ impl SourcePartition {
                 self.cluster_id
             )
         } else if has_ids && topic_id != known {
-            format!(
-                "the topic was deleted and created again at the source: its id is {topic_id}, not {known}"
-            )
+            format!("{RECREATED}: its id is {topic_id}, not {known}")
         } else {
             return Ok(());
         }))

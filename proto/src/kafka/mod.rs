@@ -49,6 +49,9 @@ const MAGIC: u8 = 2;
 /// Positions in a record batch.
 const LENGTH_COVERS: usize = 12;
 const CRC_COVERS: usize = 21;
+/// The producer id, which the epoch follows.
+#[doc(hidden)]
+pub const PRODUCER_AT: usize = 43;
 const RECORDS_AT: usize = crate::limits::KAFKA_HEADER_LEN;
 
 /// Bits of a record batch's attributes.

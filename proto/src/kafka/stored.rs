@@ -1,5 +1,6 @@
 //! The record batch inside a packed batch: its records with their offsets, and its header after compaction.
 
+use super::PRODUCER_AT;
 use super::import::{Record, RecordBatch};
 use super::stream::RecordStream;
 use super::verbatim::amend;
@@ -9,9 +10,8 @@ use crate::batch::{Packed, PackedError, StampedBatch};
 use crate::limits::CEILING_MAX_BATCH_BYTES;
 use bytes::{Buf, BufMut};
 
-/// Positions in a record batch.
+/// A position in a record batch.
 const LAST_OFFSET_DELTA_AT: usize = 23;
-const PRODUCER_AT: usize = 43;
 
 /// Decompresses records one at a time, and checks that their offsets rise from the first after `skip` to the last of the span.
 pub(crate) struct StoredRecords {

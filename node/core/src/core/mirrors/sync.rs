@@ -18,7 +18,9 @@ use crate::{
     file_limit,
     request::context::CallContext,
 };
-use imprint_mirror::{Configs, SourceError, SourcePartition, SourceTopic, Survey, Wanted};
+use imprint_mirror::{
+    Configs, RECREATED, SourceError, SourcePartition, SourceTopic, Survey, Wanted,
+};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 use tokio::time::timeout_at;
@@ -135,7 +137,7 @@ pub(super) fn is_gone(halt: &Halt) -> bool {
 
 /// Whether a mirror has halted because its name is that of another topic at the source now.
 pub(super) fn is_recreated(halt: &Halt) -> bool {
-    halt.reason.contains("deleted and created again")
+    halt.reason.contains(RECREATED)
 }
 
 /// Why a link does not copy a topic that its patterns match.

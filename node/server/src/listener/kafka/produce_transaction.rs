@@ -11,15 +11,17 @@ use crate::{
     request::context::CallContext,
     transactions::ProducerEpoch,
 };
-use imprint_proto::{batch::ProducerStamp, ids::GroupId, kafka::RecordBatch};
+use imprint_proto::{
+    batch::ProducerStamp,
+    ids::GroupId,
+    kafka::{PRODUCER_AT, RecordBatch},
+};
 use imprint_raft::planted::Bug;
 use kafka_protocol::messages::ProduceRequest;
 use std::collections::BTreeMap;
 
 /// The first version of Produce that adds partitions.
 const ADDS_PARTITIONS: i16 = 12;
-/// Where a record batch states its producer id, which the epoch follows.
-const PRODUCER_AT: usize = 43;
 
 /// For each partition that this node led when the request arrived, whether its batch may be proposed.
 type Led = BTreeMap<GroupId, Result<(), Failure>>;

@@ -61,7 +61,7 @@ pub(super) fn stopped(case: &Case<'_>, _: &Here) -> Vec<Finding> {
             let sealed = about(
                 Code::Sealed,
                 Effect::Blocks,
-                format!("mirror {name:?} is sealed"),
+                format!("mirror {name:?} is sealing"),
             );
             findings.push(sealed.way_on(
                 "finish `imprint mirror promote` or `failover`, or run `imprint mirror resume`",

@@ -375,14 +375,3 @@ async fn sizes_and_a_lost_quorum_are_shown_without_leaders() {
         "{topics}"
     );
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_starts_before_its_peers_warns_of_no_dead_one() {
-    let mut cluster = Cluster::start_direct().await;
-    cluster.kill_all();
-    let mark = cluster.log_mark(1);
-    cluster.start_node(1);
-    let log = || cluster.log_since(1, mark);
-    eventually!("it misses a peer", log().contains("peer is ")).await;
-    assert!(!log().contains("peer is dead"), "{}", log());
-}

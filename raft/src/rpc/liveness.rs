@@ -395,7 +395,6 @@ pub(crate) async fn watch_peer(
         source,
         config,
         last_answer: None,
-        has_answered: false,
         lost_padded_pings: 0,
     };
     loop {
@@ -419,8 +418,6 @@ struct Watcher {
     config: Arc<RpcConfig>,
     /// None while the peer isn't alive.
     last_answer: Option<Instant>,
-    /// Nodes that start together find each other down at first, which is no fault.
-    has_answered: bool,
     /// The count of MTU suspicions when the last answered ping was sent.
     suspicions_checked: u64,
     /// The urgent connections in a row that a padded ping has blocked, while the bulk connection answered.
@@ -449,7 +446,6 @@ impl Watcher {
             }
             _ => {}
         }
-        self.has_answered |= answer.is_ok();
         match answer {
             Ok(()) => (self.last_answer, self.lost_padded_pings) = (Some(Instant::now()), 0),
             Err(error) => self.unanswered(&error),
@@ -527,13 +523,9 @@ impl Watcher {
         if self.board.down(self.node) {
             self.reports.clear(self.node, &self.board);
             self.peer.stats().deaths.one();
-            match error {
-                // This node's own doing, which says nothing about the peer.
-                RpcError::Closed { .. } => {}
-                RpcError::Unreachable { .. } if !self.has_answered => {
-                    tracing::info!(peer = %self.node, %error, "peer is not up yet");
-                }
-                _ => tracing::warn!(peer = %self.node, %error, "peer is dead"),
+            // `Closed` is this node's own doing, and says nothing about the peer.
+            if !matches!(error, RpcError::Closed { .. }) {
+                tracing::warn!(peer = %self.node, %error, "peer is dead");
             }
             self.peer.hang_up();
         } else if self.peer.mtu_suspicions() != self.suspicions_checked {

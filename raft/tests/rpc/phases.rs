@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use imprint_raft::rpc::{Phase, RpcConfig, RpcError};
+use imprint_raft::rpc::{Phase, RpcConfig, RpcError, methods};
 use imprint_raft::seams::{BoxStream, Wrap};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -215,4 +215,21 @@ impl AsyncWrite for NoFlushStream {
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(cx)
     }
+}
+
+/// At a start, all Raft groups of a node vote at once, and each vote waits for a sync.
+#[tokio::test(start_paused = true)]
+async fn a_slow_vote_is_counted_without_a_warning() {
+    let net = MemNet::new();
+    let (a, b) = connected(&net).await;
+    net.freeze();
+    let logged = Logged::begin();
+    for method in [methods::PRE_VOTE, methods::VOTE] {
+        let failed = a.peer(&b).call(method, part(1).into(), bulk(250)).await;
+        assert!(matches!(failed, Err(RpcError::Timeout { .. })));
+        let stats = a.table.stats().peer(b.id);
+        let counts = stats.method(method).timeouts.iter();
+        assert_eq!(counts.map(|count| count.get()).sum::<u64>(), 1);
+    }
+    assert_eq!(logged.with(&["WARN"]), [""; 0]);
 }

@@ -246,8 +246,11 @@ impl CallGuard {
                 )
             };
         }
-        // Every Raft group without a leader repeats its pre-votes.
-        if matches!(self.shared.method, methods::PING | methods::PRE_VOTE) {
+        // Every Raft group without a leader repeats its election, and at a start all of them wait for the same disk.
+        if matches!(
+            self.shared.method,
+            methods::PING | methods::PRE_VOTE | methods::VOTE
+        ) {
             line!(debug);
         } else {
             line!(warn);

@@ -3,8 +3,8 @@
 use super::{PATIENCE, Scenario};
 use crate::check::Invariant::Liveness;
 use crate::check::audit;
-use crate::history::note;
 use crate::plan::forced::idle_restart;
+use crate::workload::admin;
 use crate::world::{Host, Millis, Rng, Stop, World, now};
 
 /// A few round trips and syncs. A transfer that times out takes a whole lease.
@@ -24,12 +24,8 @@ pub(crate) fn run(seed: u64) {
     let partitions = scenario.shared.model.borrow().partitions();
     for partition in partitions {
         let (actor, asked) = (scenario.actor(), partition.clone());
-        scenario.world.spawn_client(async move {
-            let admin = actor.client.admin();
-            let transfer = admin.transfer_leader(&asked.topic, asked.index, Some(target.0), false);
-            let outcome = transfer.await.map(drop);
-            note!("{actor} has asked that {target} lead {asked}: {outcome:?}");
-        });
+        let transfer = async move { admin::transfer(&actor, &asked, target).await };
+        scenario.world.spawn_client(transfer);
         scenario.wait(Liveness, now() + TRANSFER_WITHIN, |world, _| {
             let is_done = world.leader(partition.id) == Some(target);
             (!is_done).then(|| format!("the transfer of {partition} to {target} is not done"))

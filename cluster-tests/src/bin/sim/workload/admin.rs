@@ -138,19 +138,22 @@ pub async fn trim(actor: &Actor) {
 
 /// Goes on while the other clients are idle.
 pub async fn prefer_damaged_leader(actor: &Actor) {
-    let admin = actor.client.admin();
     while !actor.is_over() {
         for partition in actor.partitions() {
             let Some(host) = actor.log(&partition).damaged_host() else {
                 continue;
             };
-            let transfer =
-                admin.transfer_leader(&partition.topic, partition.index, Some(host.0), false);
-            if let Err(error) = transfer.await {
-                note!("{actor} does not make {host} lead {partition}: {error}");
-            }
+            transfer(actor, &partition, host).await;
         }
         sleep(600).await;
+    }
+}
+
+pub(crate) async fn transfer(actor: &Actor, partition: &Partition, to: Host) {
+    let admin = actor.client.admin();
+    let transfer = admin.transfer_leader(&partition.topic, partition.index, Some(to.0), false);
+    if let Err(error) = transfer.await {
+        note!("{actor} does not make {to} lead {partition}: {error}");
     }
 }
 

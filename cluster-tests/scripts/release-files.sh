@@ -6,8 +6,8 @@
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
-[[ $* == "v$(version)" ]] || die "the tag is '$*', but Cargo.toml has the version $(version)"
 cd "$ROOT"
+cluster-tests/scripts/version.sh --check "$*"
 
 binary=$WORK/release-files/imprint
 image=$TARGET/dist/imprint-$(version)-image-$(uname -m).tar.gz

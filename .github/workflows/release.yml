@@ -35,6 +35,7 @@ jobs:
           path: dist
           merge-multiple: true
       - run: helm package node/deploy/helm -d dist
-      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "Imprint ${GITHUB_REF_NAME#v}" --notes "See docs/versions.md." dist/*
+      - run: cluster-tests/scripts/release-notes.sh "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" >notes.md
+      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "Imprint ${GITHUB_REF_NAME#v}" --notes-file notes.md dist/*
         env:
           GH_TOKEN: ${{ github.token }}

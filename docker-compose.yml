@@ -4,6 +4,8 @@
 #   imprint --server localhost:7460 cluster status
 #   docker compose down                  stops them; `down -v` deletes the data as well
 #
+# To run a published image, export its name as CLUSTER_IMAGE, `docker pull` it, and write --no-build for --build.
+#
 # Each node has two listeners for clients, because a node is reached by two names and tells each client where a leader is:
 # the default one (7460) says imprint-N:7460 to clients on this network, `host` (7463) says localhost and the mapped port to
 # clients on the machine. Host ports of the nodes: 7460, 7470, 7480 gRPC; +1 RPC between nodes; +2 HTTP (console, metrics, health).
@@ -12,8 +14,9 @@
 # All ports are bound to loopback: there is no authentication, and the advertised localhost means nothing to other machines anyway.
 
 x-node: &node
-  image: imprint:dev
-  # imprint-1 builds the image for all nodes.
+  # Not IMPRINT_IMAGE: a node that is started from the same shell would refuse that as an unknown setting.
+  image: ${CLUSTER_IMAGE:-imprint:dev}
+  # imprint-1 builds the image for all nodes, unless it is there.
   pull_policy: never
   restart: unless-stopped
   # SIGTERM hands leadership over and lets requests end; this is how long that may take before SIGKILL.

@@ -22,7 +22,7 @@ x-environment: &environment
 
 services:
   certificates:
-    image: imprint:dev
+    image: ${CLUSTER_IMAGE:-imprint:dev}
     pull_policy: never
     command: tls init /data --if-not-exists --node 1=imprint-1 --node 2=imprint-2 --node 3=imprint-3 --node 4=imprint-4 --node 5=imprint-5
     healthcheck:
@@ -67,7 +67,7 @@ services:
 
   # Gives Prometheus, which runs as `nobody`, a user that may only describe the cluster.
   prometheus-user:
-    image: imprint:dev
+    image: ${CLUSTER_IMAGE:-imprint:dev}
     pull_policy: never
     profiles: [observe]
     depends_on:

@@ -23,18 +23,25 @@ jobs:
           path: target/dist
           if-no-files-found: error
 
-  draft:
+  publish:
     needs: build
     runs-on: ubuntu-24.04
     permissions:
       contents: write
+      packages: write
     steps:
       - uses: actions/checkout@v4
       - uses: actions/download-artifact@v4
         with:
           path: dist
           merge-multiple: true
-      - run: helm package node/deploy/helm -d dist
+      - name: Log in to the registry
+        run: |
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+          helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+        env:
+          TOKEN: ${{ github.token }}
+      - run: cluster-tests/scripts/publish.sh "ghcr.io/$GITHUB_REPOSITORY" dist
       - run: cluster-tests/scripts/release-notes.sh "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" >notes.md
       - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "Imprint ${GITHUB_REF_NAME#v}" --notes-file notes.md dist/*
         env:

@@ -10,13 +10,10 @@ cd "$ROOT"
 cluster-tests/scripts/version.sh --check "$*"
 
 binary=$WORK/release-files/imprint
-image=$TARGET/dist/imprint-$(version)-image-$(uname -m).tar.gz
-mkdir -p "${binary%/*}" "${image%/*}"
-BUILD_PROFILE=lto docker compose build >&2
+mkdir -p "${binary%/*}"
+# An attestation would make the image a list, which publish.sh could not put into its own.
+BUILDX_NO_DEFAULT_ATTESTATIONS=1 CLUSTER_IMAGE=$IMAGE BUILD_PROFILE=lto docker compose build >&2
 copy_from_image "$binary"
 cluster-tests/scripts/release-archive.sh "$binary"
 cluster-tests/scripts/debian-package.sh "$binary"
-docker tag "$IMAGE" "imprint:$(version)"
-docker save "imprint:$(version)" | gzip >"$image"
-write_checksum "$image"
-echo "$image"
+cluster-tests/scripts/release-image.sh

@@ -4,17 +4,14 @@
 # usage: debian-test.sh IMPRINT     needs root
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
-source "$(dirname "${BASH_SOURCE[0]}")/checks.sh"
-
-# Ends a stuck run on a loaded machine.
-WAIT_SECONDS=120
+source "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
 
 main() {
   work=$(mktemp -d)
   trap finish EXIT
-  make_root
+  make_machine debian
   check "two revisions are built" build "$1"
-  check "systemd starts" boot
+  check "systemd starts" boot debian
   check "the package installs" machine dpkg -i /packages/1.deb
   check "the way back to Kafka is installed" prints usage: machine imprint-back-to-kafka --help
   check "systemd has no complaint about the unit" silent systemd-analyze verify imprint.service
@@ -48,47 +45,13 @@ main() {
   check "the message is there" has_message
 }
 
-make_root() {
-  root=$work/overlay/root
-  mount --mkdir -t tmpfs tmpfs "$work/overlay"
-  mkdir "$work"/overlay/{upper,work}
-  mount --mkdir -t overlay -o "lowerdir=/,upperdir=$work/overlay/upper,workdir=$work/overlay/work" overlay "$root"
-  # None of the machine's services may start, and no node of its own may show through.
-  chroot "$root" bash -c 'rm -rf /etc/{systemd/system/*,fstab,imprint,default/imprint} /lib/systemd/system{/*.wants,-generators} /var/lib/imprint'
-  mount --rbind /sys "$root/sys"
-  mount -t tmpfs tmpfs "$root/run"
-  mount -t tmpfs -o mode=755 tmpfs "$root/dev"
-  cp -a /dev/{null,zero,full,random,urandom,tty,ptmx} "$root/dev"
-  mkdir -p "$root"/{dev/pts,dev/shm,packages,old}
-}
-
 build() {
-  local n package
-  for n in 1 2; do
-    package=$(REVISION=$n CARGO_TARGET_DIR=$work "$ROOT/cluster-tests/scripts/debian-package.sh" "$1") || return 1
-    mv "$package" "$root/packages/$n.deb"
-  done
+  local n packages=$work/machines/debian/root/packages
+  mkdir -p "$packages"
+  for n in 1 2; do build_package "$1" "$n" "$packages/$n.deb" || return 1; done
 }
 
-boot() {
-  # shellcheck disable=SC2016 # the inner shell's argument
-  unshare --pid --mount --kill-child sh -ec '
-    cd "$1"
-    mount -t proc proc proc
-    mount --bind -o ro proc/sys proc/sys
-    pivot_root . old
-    umount --lazy old
-    exec env -i container=other setpriv --bounding-set -sys_module,-sys_time,-sys_boot /lib/systemd/systemd --unit basic.target
-  ' boot "$root" </dev/null &
-  systemd=$!
-  until_true "$WAIT_SECONDS" prints active machine systemctl is-active basic.target && machine systemctl start systemd-journald
-}
-
-machine() {
-  local init
-  init=$(pgrep -P "$systemd" -x systemd) || return 1
-  timeout -k 5 "$WAIT_SECONDS" nsenter --target "$init" --pid --mount env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin "$@" </dev/null
-}
+machine() { on debian "$@"; }
 
 silent() { machine "$@" >"$work/got" 2>&1 && [[ ! -s $work/got ]] && return; cat "$work/got"; return 1; }
 
@@ -99,7 +62,7 @@ has_message() { machine imprint cluster wait-ready && prints hello machine impri
 
 finish() {
   ((failed == 0)) || machine journalctl -n 40 -u imprint >&2 || true
-  umount --lazy "$work/overlay" || true
+  remove_machines
   summarize
 }
 
@@ -107,7 +70,5 @@ IMPRINT=$(realpath "${1:?usage: debian-test.sh IMPRINT}")
 if [[ ${ISOLATED-} ]]; then
   main "$IMPRINT"
 else
-  { have systemd-analyze && have pgrep && have readelf && have catatonit && have ip; } || install_packages systemd procps binutils catatonit iproute2
-  # The overlay shows the machine's package database, which must not change meanwhile.
-  flock /var/lib/apt "$ROOT/cluster-tests/scripts/isolated.sh" "$0" "$IMPRINT"
+  run_isolated "$0" "$IMPRINT"
 fi

@@ -23,6 +23,8 @@ jobs:
         with:
           # The compatibility checks read the releases from history.
           fetch-depth: 0
+      - name: Free disk space for the builds
+        run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet /usr/local/.ghcup
       - uses: mamba-org/setup-micromamba@v2
       - uses: actions/cache@v4
         with:

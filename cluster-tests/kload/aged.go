@@ -16,11 +16,12 @@ import (
 
 var (
 	volumeDevices = flag.String("volumes", "", "aged: three loop `devices`, which are erased; selects the benchmark of scripts/aged-cluster.sh")
+	volumeIOPS    = flag.Int("volume-iops", 0, "aged: the `operations` a second to which they are throttled; 0 for no limit")
 	volumeRate    = flag.Float64("volume-rate", 125, "aged: the `MB/s` to which they are throttled")
 	preload       = flag.String("preload", "", "aged: the `library` built from preload/slow-syncs.c")
 	startKafka    = flag.Bool("start-kafka", false, "aged: compare with Kafka")
 	onlyShape     = flag.String("shape", "", "aged: only this shape: 300 or 6, or json or 1000, which run only on request")
-	syncKafka     = flag.Bool("sync-kafka", false, "aged: give Kafka's topic flush.messages=1")
+	probeWrites   = flag.Bool("probe", false, "aged: time 200 further writes a second beside the producer")
 	onlySystem    = flag.String("only", "", "aged: only this system: Imprint, Kafka or Baseline")
 )
 
@@ -38,6 +39,21 @@ type shape struct {
 	configs    map[string]string
 	// verb is the command of DefaultClients.java that fills it.
 	verb string
+}
+
+// label names the partitions that really ran, and all that differs from the defaults.
+func (s shape) label() string {
+	label := fmt.Sprint(s.partitions)
+	if variant, found := strings.CutPrefix(s.verb, "write-"); found {
+		label += ", " + variant
+	}
+	if *volumeIOPS > 0 {
+		label += fmt.Sprint(", ", *volumeIOPS, " IOPS")
+	}
+	if *synced {
+		label += ", synced"
+	}
+	return label
 }
 
 // agedShapes scales the number of small partitions with the data, so that each keeps a closed segment.
@@ -90,7 +106,7 @@ func compareAged(rows []string) {
 		for column, c := range clusters {
 			t := &turn{cluster: c, volumes: all, partitions: s.partitions, verb: s.verb}
 			t.run(s, rows, func(row string, f figures) {
-				name := fmt.Sprint(s.partitions, ": ", row)
+				name := fmt.Sprint(s.label(), ": ", row)
 				f.log(c, name)
 				if results[name] == nil {
 					names = append(names, name)
@@ -108,10 +124,10 @@ func compareAged(rows []string) {
 
 // run reports the figures of the rows.
 func (t *turn) run(s shape, rows []string, report func(row string, f figures)) {
-	watchdog := time.AfterFunc(stepLimit, func() { log.Fatalf("%s has not finished a row in %s", t.name, stepLimit) })
-	defer watchdog.Stop()
+	t.watchdog = time.AfterFunc(stepLimit, func() { log.Fatalf("%s has not finished a step in %s", t.name, stepLimit) })
+	defer t.watchdog.Stop()
 	progress := func(row string, f figures) {
-		watchdog.Reset(stepLimit)
+		t.watchdog.Reset(stepLimit)
 		report(row, f)
 	}
 	t.volumes.each(volume.format)
@@ -126,9 +142,6 @@ func (t *turn) run(s shape, rows []string, report func(row string, f figures)) {
 	defer dissolve()
 	t.topic, _ = t.cluster.topic(t.partitions)
 	t.configure(t.topic, s.configs)
-	if *syncKafka && t.imprint == nil {
-		t.configure(t.topic, map[string]string{"flush.messages": "1"})
-	}
 	t.settle()
 	progress("limits", t.observeLimits(func() { t.measureRows(rows, progress) }))
 }

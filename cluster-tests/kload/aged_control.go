@@ -53,8 +53,27 @@ func (all volumes) control() figures {
 		_, err = io.Copy(io.Discard, file)
 		must(err)
 	})
+	if *volumeIOPS > 0 {
+		// A cached file may have pages of more than a block.
+		all.each(volume.evict)
+		u := all.during(func() { all.each(func(v volume) { writeBlocks(path(v), *volumeIOPS*controlSeconds) }) })
+		f["scattered writes/s"] = u.mean.writes / u.seconds
+	}
 	all.each(remove)
 	return f
+}
+
+// writeBlocks overwrites every other block of 4 KiB, so that the device can merge none, and syncs the file.
+func writeBlocks(path string, count int) {
+	file, err := os.OpenFile(path, os.O_WRONLY, 0)
+	must(err)
+	defer file.Close()
+	block := make([]byte, 4096)
+	for n := range count {
+		_, err := file.WriteAt(block, int64(2*n*len(block)))
+		must(err)
+	}
+	must(file.Sync())
 }
 
 // observeLimits returns what the servers themselves got from the volumes while work ran.

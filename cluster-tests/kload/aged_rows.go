@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"strings"
@@ -31,14 +32,20 @@ func (t *turn) produce(records int) figures {
 
 // writeWithJava measures until every replica has the records on its device.
 func (t *turn) writeWithJava(records int) figures {
+	t.watchdog.Reset(stepLimit)
 	run := java()
 	meter, cpu, syncs := t.volumes.meter(), t.cpu(), readSyncs()
-	run(t.cluster, t.verb, t.topic, records)
+	f, write := figures{}, func() { run(t.cluster, t.verb, t.topic, records) }
+	if *probeWrites {
+		f.addPercentiles("probe: ", t.probe(t.topic, write))
+	} else {
+		write()
+	}
 	acknowledged := meter().seconds
 	t.awaitInSync()
 	t.volumes.each(volume.flush)
 	u, sentMB := meter(), megabytes(int64(records)*javaRecordBytes)
-	return figures{
+	maps.Copy(f, figures{
 		"device bytes per byte":  u.mean.writtenMB / sentMB,
 		"device writes/s":        u.mean.writes / u.seconds,
 		"device writes per MB":   u.mean.writes / sentMB,
@@ -47,7 +54,8 @@ func (t *turn) writeWithJava(records int) figures {
 		"sustained, MB/s":        sentMB / u.seconds,
 		"share of the volume, %": 100 * u.mean.writtenMB / u.seconds / *volumeRate,
 		cpuPerRecord:             (t.cpu() - cpu).Seconds() * 1e6 / float64(records),
-	}
+	})
+	return f
 }
 
 // restart stops all servers with the signal, mounts the volumes anew, and measures the start.

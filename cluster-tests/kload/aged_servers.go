@@ -33,6 +33,8 @@ type turn struct {
 	topic       string
 	partitions  int
 	verb        string
+	// watchdog ends a run that hangs.
+	watchdog *time.Timer
 }
 
 // agedCluster describes a cluster on the volumes: Imprint's if there is a binary, and else Kafka's.

@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
 # Fills three Imprint nodes on slow volumes and measures them with an empty page cache, in turns with Apache Kafka. Needs root.
 #
-# usage: aged-cluster.sh IMPRINT [-shape 300|6|json|1000] [-only Imprint|Kafka|Baseline] [-sync-kafka] [-scale F] [-rounds N]
+# usage: aged-cluster.sh IMPRINT [-shape 300|6|json|1000] [-only Imprint|Kafka|Baseline] [-synced] [-probe] [-scale F] [-rounds N]
 #                        [-markdown FILE] [-json FILE] [ROW...]
 #
 # ROW          control, produce, kill-start, idle, replay, rolling-restart, clean-start or failover; all by default.
-# -shape       300 and 6 partitions by default. json is 300 with JSON values, and 1000 has batches of at most 4 KiB.
-# -sync-kafka  Kafka syncs each write, with flush.messages=1.
+# -shape       300 and 6 partitions by default. json is 300 with JSON values, and 1000 has batches of four records, or about 4 KiB.
+# -synced      Kafka syncs each write, with flush.messages=1.
+# -probe       Times 200 further writes a second beside the producer.
 # -rounds      Imprint's failovers and clean starts; 3 by default.
 # AGAINST      kafka (the default), none, or the path of another Imprint binary.
 # VOLUME_RATE  What a volume reads, and what it writes, in MB/s; 125 by default.
@@ -89,7 +90,7 @@ trap clean_up EXIT
 # Copies, since a build may replace a binary between two starts.
 cp "$1" "$work/imprint"
 shift
-flags=(-imprint "$work/imprint" -dir "$work" -source "$ROOT/cluster-tests" -port "${PORT:-31600}" -volume-rate "$rate")
+flags=(-imprint "$work/imprint" -dir "$work" -source "$ROOT/cluster-tests" -port "${PORT:-31600}" -volume-rate "$rate" -volume-iops "$iops")
 case ${AGAINST:-kafka} in
   kafka) flags+=(-start-kafka) ;;
   none) ;;

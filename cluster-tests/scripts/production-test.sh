@@ -24,7 +24,7 @@ main() {
   protect
   back_up
   drill
-  check "no alert fires" prints '=> 1' query 'absent(ALERTS{alertstate="firing"})'
+  check "no alert fires, or waits to" await_query 'absent(ALERTS)'
   upgrade
   lose_a_topic
   lose_the_cluster
@@ -185,7 +185,7 @@ upgrade() {
   WAIT_SECONDS=1800 admin bash -ec 'for ((n = 201; ; n++)); do echo $n; [[ ! -e stop ]] || { echo $n >written; break; }; sleep 0.05; done |
     kcat -F billing.conf -P -E -t orders -X enable.idempotence=true -X sticky.partitioning.linger.ms=0' >"$work/writer.log" 2>&1 &
   writer=$!
-  check "the upgrade is prepared" page upgrade-prepare upgrade-script
+  check "the upgrade is prepared" prints prepared page upgrade-prepare upgrade-script
   check "a node is left drained" imprint member drain 2
   check "the script stops at the first node" fails_with QUORUM_AT_RISK admin sh -c './roll-out new/imprint_*.deb'
   check "the drain is ended" imprint member undrain 2

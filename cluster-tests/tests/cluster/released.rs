@@ -2,6 +2,7 @@
 
 mod forwarded;
 mod indexes;
+mod offline;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -292,10 +292,20 @@ impl StateLog {
         self.wal.enable(wal_bytes, true, entropy);
     }
 
-    /// Lets the write-ahead log compress its frames. Binaries before logical version 8 would end their replay at the first such frame.
+    /// Lets the write-ahead log compress its frames, once a record says so that binaries before logical version 8 refuse. Their
+    /// offline repair ignores the directory's version, and would end its replay at the first such frame and delete the rest.
     #[doc(hidden)]
-    pub fn compress_shared_syncs(&self) {
-        self.wal.enable_compression();
+    pub fn compress_shared_syncs(self: &Arc<Self>) {
+        if !self.queue_history_mark(history::COMPRESSED_WAL) {
+            return self.wal.enable_compression();
+        }
+        let wal = Arc::clone(&self.wal);
+        let enable = move |recorded: io::Result<()>| {
+            if recorded.is_ok() {
+                wal.enable_compression();
+            }
+        };
+        self.append(Vec::new(), Box::new(enable));
     }
 
     /// The size of one copy.

@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
+use imprint_proto::envelope;
 use imprint_raft::disk::sim::{Call, Loss};
 use imprint_raft::disk::{Disk, Offload, SimDisk, Space, replace_file};
 use imprint_raft::journal::{
@@ -13,6 +15,7 @@ use imprint_raft::journal::{
 };
 use imprint_raft::offline::check::{self, Options, Verdict};
 use imprint_raft::seams::Entropy;
+use imprint_raft::statelog::record::StateRecord;
 
 use crate::journal_support::{
     ManualOffload, admit_for, append, at, batch_for, blank, data, io_on, read_all, small,
@@ -165,6 +168,7 @@ impl Node {
     /// Appends batches that fill a compressible frame in each round.
     fn produce_compressed(&mut self, rounds: u64) -> Option<()> {
         self.state.compress_shared_syncs();
+        self.jobs.run_all();
         (0..rounds).try_for_each(|_| {
             self.append_all(|group, index| NewEntry::Admit {
                 pos: at(1, index),
@@ -507,6 +511,36 @@ fn compressed_frames_are_smaller_and_an_erasure_zeroes_them() {
     node.wait(deleted.drop_group()).unwrap();
     assert!(used_bytes(&disk) < before + 200, "{}", used_bytes(&disk));
     node.assert_survives(&disk);
+}
+
+/// Earlier releases know no record of kind 18, and so refuse to open the state log.
+#[test]
+fn the_state_log_records_compression_first_and_keeps_that() {
+    let disk = SimDisk::new();
+    let path = data().join("state/a.log");
+    let marks = || {
+        let (log, mut count) = (Bytes::from(disk.contents(&path).unwrap()), 0);
+        let mut rest = &log[..];
+        while let Some(mut header) = rest.strip_prefix(b"IMsl") {
+            let (payload, after) = rest[12..].split_at(header.get_u32_le() as usize);
+            let record: StateRecord = envelope::decode(log.slice_ref(payload)).unwrap();
+            (count, rest) = (count + u32::from(record.kind == 18), after);
+        }
+        count
+    };
+    let mut node = Node::sharing(&disk, ROOMY);
+    assert_eq!(marks(), 0);
+    node.produce_compressed(1).unwrap();
+    disk.crash(0, Loss::DropAll);
+    assert_eq!(marks(), 1);
+
+    let node = Node::open(&disk).unwrap();
+    node.state.compress_shared_syncs();
+    // A missing copy forces a compaction.
+    disk.remove_file(&path).unwrap();
+    node.state.keep_names();
+    node.jobs.run_all();
+    assert_eq!(marks(), 1);
 }
 
 #[test]

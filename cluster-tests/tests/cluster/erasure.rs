@@ -5,7 +5,8 @@ use std::process::Command;
 use imprint_cluster_tests::cluster::Cluster;
 use imprint_corpus::eventually;
 
-const SECRET: &str = "a value that must be erased";
+/// It repeats no four bytes of itself or of another value, so lz4 keeps it whole where it first occurs in a frame.
+const SECRET: &str = "Zq7-xK2_mW9+pJ4~vB6!hN3";
 
 /// The files of a node that contain `text`, as it is or in compressed blocks. `None` if one was deleted during the search.
 fn files_with(cluster: &Cluster, node: u64, text: &str) -> Option<String> {

@@ -1,5 +1,7 @@
 //! `imprint log` on the directory of a node that was killed: output and exit status.
 
+use imprint_node::version::LATEST;
+use imprint_raft::version_mark::{self, Mark};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -410,4 +412,21 @@ fn giving_up_says_what_is_lost_and_asks_twice() {
         .iter()
         .filter(|name| name.to_string_lossy().contains("given-up"));
     assert_eq!(given_up.count(), 1, "{kept:?}");
+}
+
+#[test]
+fn a_later_releases_directory_is_not_repaired() {
+    let copy = Copy::new();
+    let (active, noted) = (LATEST + 1, LATEST + 1);
+    let mark = version_mark::encode(Mark { active, noted });
+    std::fs::write(copy.0.path().join(version_mark::FILE_NAME), mark).unwrap();
+    copy.flip("state/b.log", 100);
+    let before = copy.files();
+    for flags in [&[][..], &["--dry-run"], &["--give-up", "0", "-yy"]] {
+        let refused = run(&[&["log", "repair", copy.path()], flags].concat());
+        let said = stderr(&refused);
+        assert_eq!(status(&refused), 2, "{said}");
+        assert!(said.contains("newer binary"), "{said}");
+    }
+    assert_eq!(copy.files(), before);
 }

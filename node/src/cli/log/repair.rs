@@ -5,11 +5,13 @@ use super::super::exit::CliError;
 use super::super::output::{self, table};
 use super::args::RepairArgs;
 use super::directory::{self, Directory, relative, report_value};
+use imprint_node_state::version::{LATEST, mark};
 use imprint_raft::causes::with_causes;
 use imprint_raft::disk::{InlineOffload, Io, RealDisk};
 use imprint_raft::offline::check::{Place, Report, Verdict};
 use imprint_raft::offline::repair::{self, RepairError, Source, SourceError, Step};
 use imprint_raft::seams::SystemClock;
+use imprint_raft::version_mark;
 use serde_json::{Value, json};
 use std::error::Error;
 use std::io;
@@ -30,6 +32,11 @@ pub fn run(global: &GlobalArgs, args: &RepairArgs) -> Result<(), CliError> {
             "a repair needs the whole data directory, since the state log is a part of it"
                 .to_owned(),
         ));
+    }
+    // A later release may have written what this one takes for damage. An unreadable version marker is damage to report.
+    if let Ok(found) = version_mark::load(&RealDisk, &dir.place.data) {
+        mark::check(found, &dir.place.data, LATEST, LATEST)
+            .map_err(|error| CliError::Usage(error.to_string()))?;
     }
     let source = match &args.from {
         Some(from) => Some(Source::open(&RealDisk, from).map_err(no_source)?),

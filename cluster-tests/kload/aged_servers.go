@@ -188,7 +188,7 @@ func (t *turn) awaitPartitions(what string, nudge func(*kadm.Client), isDone fun
 // eagerWriter retries after this pause, so that its back-off does not hide how soon the servers are there.
 func (t *turn) eagerWriter(pause time.Duration) *kgo.Client {
 	return t.client(kgo.ProducerLinger(0), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.UnknownTopicRetries(-1),
-		kgo.MetadataMinAge(pause), kgo.RetryBackoffFn(func(int) time.Duration { return pause }))
+		kgo.MetadataMinAge(pause), kgo.RetryBackoffFn(func(int) time.Duration { return pause }), kgo.AlwaysRetryEOF())
 }
 
 // writeToAll writes one record to each partition, and returns how long that took.

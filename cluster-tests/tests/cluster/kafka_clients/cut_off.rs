@@ -1,13 +1,16 @@
 //! Kafka clients of a node that is cut off from its peers, but not from them.
 
 use std::io::Write;
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use imprint_cluster_tests::cluster::Cluster;
+use imprint_cluster_tests::kafka_batches::call;
 use imprint_corpus::eventually;
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::{InitProducerIdRequest, TransactionalId};
 
-use super::support::{Process, describe, java, kcat, run};
+use super::support::{Process, describe, installed, java, kcat, run};
 
 /// A kcat that produces what the test writes, for as long as the test runs.
 pub(super) struct Producer(Child);
@@ -115,4 +118,36 @@ async fn a_node_that_is_cut_off_serves_its_own_partitions_and_sends_new_clients_
         }
     )
     .await;
+}
+
+/// franz-go sends InitProducerId to any broker, and takes a new connection that is closed without an answer for a wrong listener.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Go and kcat"]
+async fn new_franz_go_producers_write_while_a_node_is_cut_off() {
+    let cluster = Cluster::start_kafka(&[]).await;
+    cluster.create_topic("t", &[]).await;
+    let node = cluster.leader_of("t").await % 3 + 1;
+    cluster.links.isolate(node);
+    eventually!("the node notices", cluster.log_of(node), |log| {
+        log.contains("closing its Kafka connections")
+    })
+    .await;
+    for (id, expected) in [
+        (None, ResponseError::CoordinatorLoadInProgress),
+        (
+            Some(TransactionalId("id".into())),
+            ResponseError::CoordinatorNotAvailable,
+        ),
+    ] {
+        let init = InitProducerIdRequest::default().with_transactional_id(id);
+        assert_eq!(call(&cluster, node, 4, &init).error_code, expected.code());
+    }
+    for _ in 0..6 {
+        let mut producer = Command::new(installed("go").join("client"));
+        producer.args(["produce", &cluster.kafka_address(node), "t"]);
+        run(&mut producer, "key\t1700000000000\tname=value\tstored\n").await;
+    }
+    let healthy = cluster.kafka_address(node % 3 + 1);
+    let read = run(kcat(&healthy).args(["-C", "-e", "-t", "t"]), "").await;
+    assert_eq!(read, "stored\n".repeat(6));
 }

@@ -52,7 +52,8 @@ pub(super) async fn next(server: &Server) {
     }
 }
 
-/// Closes the connection soon after this request's response. librdkafka repeats an unanswered Metadata request only at the same broker.
+/// Closes the connection soon after this request's response. librdkafka repeats an unanswered Metadata request only at the same broker,
+/// and franz-go fails its records if a new connection's InitProducerId gets no answer.
 pub(super) fn close_after_answering(call: &Call) {
     let closing = call.connection.closing.clone();
     tokio::spawn(async move {
@@ -62,11 +63,11 @@ pub(super) fn close_after_answering(call: &Call) {
 }
 
 /// Whether the request is one that clients send to any broker, and that this one cannot answer. In a minority, Metadata and
-/// FindCoordinator decide by what they find.
+/// FindCoordinator decide by what they find. InitProducerId answers first.
 pub(super) async fn refuses(server: &Server, key: ApiKey) -> bool {
     match key {
         ApiKey::FindCoordinator => server.core.node.is_sidelined(),
-        ApiKey::InitProducerId | ApiKey::DescribeCluster => knows_too_little(server).await,
+        ApiKey::DescribeCluster => knows_too_little(server).await,
         _ => false,
     }
 }

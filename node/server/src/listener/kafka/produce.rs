@@ -5,7 +5,7 @@
 use super::{
     Call,
     call::millis,
-    errors,
+    cut_off, errors,
     leaders::{Hints, endpoint},
     partitions::broker_id,
     produce_transaction::Participants,
@@ -242,6 +242,14 @@ pub(super) async fn init_producer_id(
     request: InitProducerIdRequest,
 ) -> InitProducerIdResponse {
     let response = InitProducerIdResponse::default().with_producer_epoch(-1);
+    if cut_off::knows_too_little(call.server()).await {
+        cut_off::close_after_answering(call);
+        // A transactional producer must look its coordinator up again, or it would come back here.
+        return response.with_error_code(match request.transactional_id {
+            Some(_) => ResponseError::CoordinatorNotAvailable.code(),
+            None => ResponseError::CoordinatorLoadInProgress.code(),
+        });
+    }
     if let Some(id) = &request.transactional_id {
         return super::transactions::init(call, id, &request).await;
     }

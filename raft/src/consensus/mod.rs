@@ -50,7 +50,6 @@ pub(crate) mod types;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use integrity::suspect;
 pub(crate) use membership::volume_replacement;
 
 pub use dispatch::RaftDispatcher;

@@ -5,6 +5,7 @@
 pub mod identity;
 pub mod quarantine;
 pub mod restored;
+pub(crate) mod suspect;
 pub mod version_mark;
 
 pub(crate) const FORMATION: &str = "formation";

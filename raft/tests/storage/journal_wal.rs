@@ -408,6 +408,7 @@ fn a_power_loss_at_any_change_keeps_every_acknowledged_batch() {
         for (found, acknowledged) in found.acknowledged.iter().zip(&node.acknowledged) {
             assert!(found.starts_with(acknowledged), "change {change}");
         }
+        assert!(!has_suspects(&disk), "change {change}");
         if finished.is_some() {
             return assert_eq!(found.acknowledged, node.acknowledged);
         }
@@ -451,7 +452,9 @@ fn a_replay_without_disk_space_refuses_the_start_and_loses_nothing() {
     let node = after_power_loss(&disk);
     fail(&disk, Call::Write, "seg", io::ErrorKind::StorageFull);
     let io = crate::journal_support::sim_io(&disk);
-    StateLog::open(io, &data().join("state")).unwrap_err();
+    let error = StateLog::open(io, &data().join("state")).unwrap_err();
+    let cause = std::error::Error::source(&error).unwrap().to_string();
+    assert!(cause.contains("the next start repeats it"), "{cause}");
     disk.set_fault(None);
     node.assert_survives(&disk);
 }
@@ -469,17 +472,101 @@ fn a_clean_stop_leaves_complete_segments() {
     }
 }
 
-#[test]
-fn the_offline_check_expects_the_replay() {
-    let disk = SimDisk::new();
-    after_power_loss(&disk);
+fn check_offline(disk: &SimDisk) -> check::Report {
     let options = Options {
         quick: false,
         formation: &|_| Ok(String::new()),
         meta: &|_| None,
         progress: &|_| {},
     };
-    let report = check::check(&disk, &check::locate(&disk, &data()).unwrap(), &options).unwrap();
+    check::check(disk, &check::locate(disk, &data()).unwrap(), &options).unwrap()
+}
+
+fn has_suspects(disk: &SimDisk) -> bool {
+    disk.files().contains(&data().join("suspect"))
+}
+
+/// The path of the file in use, and the positions of its frames.
+fn frames(disk: &SimDisk) -> (PathBuf, Vec<usize>) {
+    let of_file = |path: PathBuf| {
+        let bytes = disk.contents(&path).unwrap();
+        let length = |pos: usize| (&bytes[pos + 8..]).get_u32_le() as usize & !(1 << 31);
+        let all = std::iter::successors(Some(4096), |pos| Some(pos + 12 + length(*pos)));
+        (path, Vec::from_iter(all.take_while(|pos| length(*pos) > 0)))
+    };
+    let all = files(disk, "wal").into_iter().map(of_file);
+    all.max_by_key(|(_, frames)| frames.len()).unwrap()
+}
+
+#[test]
+fn damage_before_the_last_frame_is_reported_and_the_other_frames_are_replayed() {
+    type Damage = fn(&mut [u8], usize);
+    let damages: [Damage; 4] = [
+        |bytes, frame| bytes[frame + 30] ^= 1,
+        |bytes, frame| bytes[frame + 9] ^= 64,
+        |bytes, frame| bytes[frame..frame + 100].fill(0),
+        |bytes, _| bytes[2] ^= 1,
+    ];
+    for (damage, is_compressed) in damages.iter().flat_map(|one| [(one, false), (one, true)]) {
+        let disk = SimDisk::new();
+        let mut node = Node::sharing(&disk, ROOMY);
+        match is_compressed {
+            true => node.produce_compressed(3).unwrap(),
+            false => node.produce(1, 3).unwrap(),
+        }
+        let written = files(&disk, "seg").into_iter();
+        let written = Vec::from_iter(written.map(|path| (disk.contents(&path).unwrap(), path)));
+        disk.crash(0, Loss::DropAll);
+        let (path, frames) = frames(&disk);
+        let frame = frames[frames.len() - 2];
+        disk.rewrite(&path, |bytes| damage(bytes, frame)).unwrap();
+
+        let items = check_offline(&disk).items;
+        let item = items.iter().find(|item| item.path == path).unwrap();
+        assert_eq!(item.verdict, Verdict::Damaged);
+        StateLog::open(crate::journal_support::sim_io(&disk), &data().join("state")).unwrap();
+        disk.crash(0, Loss::DropAll);
+        assert!(has_suspects(&disk));
+        let mut kept = files(&disk, "wal");
+        kept.retain(|path| disk.file_len(path).unwrap() > 0);
+        assert!(kept.len() == 1 && kept[0].starts_with(data().join("quarantine")));
+        for (bytes, path) in written {
+            let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
+            let replayed = disk.contents(&path).unwrap();
+            assert_eq!(
+                replayed[end - 40..end],
+                bytes[end - 40..end],
+                "the last batch"
+            );
+        }
+    }
+}
+
+#[test]
+fn damage_after_a_clean_stop_makes_no_replica_suspect() {
+    let disk = SimDisk::new();
+    let mut node = Node::sharing(&disk, ROOMY);
+    node.produce(1, 3).unwrap();
+    for journal in &node.journals {
+        node.wait(journal.close()).unwrap();
+    }
+    let (path, frames) = frames(&disk);
+    disk.rot(&path, frames[1] as u64).unwrap();
+    assert!(
+        check_offline(&disk)
+            .items
+            .iter()
+            .all(|item| item.path != path)
+    );
+    node.assert_survives(&disk);
+    assert!(!has_suspects(&disk));
+}
+
+#[test]
+fn the_offline_check_expects_the_replay() {
+    let disk = SimDisk::new();
+    after_power_loss(&disk);
+    let report = check_offline(&disk);
     let of_groups = report.items.iter().filter(|item| item.group.is_some());
     let verdicts: Vec<_> = of_groups.map(|item| item.verdict).collect();
     assert_eq!(verdicts, [Verdict::Mends; GROUPS as usize]);

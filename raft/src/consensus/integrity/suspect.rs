@@ -16,14 +16,13 @@
 //! campaigns only if all voters are suspect.
 //!
 //! The marker is removed when no replica is suspect. An unreadable marker makes every replica suspect with an unknown
-//! log end: each must hear from a leader and apply what that leader has committed.
+//! log end: each must hear from a leader and apply what that leader has committed. So does a damaged write-ahead log.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use imprint_proto::envelope;
 use imprint_proto::ids::NodeId;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -33,32 +32,11 @@ use super::eligibility::IneligibleReason;
 use crate::consensus::group::Group;
 use crate::consensus::groups::Groups;
 use crate::consensus::peer_query::ask_group_state;
-use crate::disk::{Io, offloaded, read_if_there, replace_file};
+use crate::datadir::SUSPECT;
+use crate::datadir::suspect::{self as marker, SuspectTail};
+use crate::disk::{Io, offloaded};
 use crate::journal::LogPos;
 use crate::owner::ReplicaOwner;
-
-const MARKER_FILE_NAME: &str = "suspect";
-
-imprint_proto::envelope! {
-    /// The contents of the `suspect` marker file.
-    #[derive(Debug, Clone, PartialEq)]
-    pub(crate) struct SuspectRecord: version 0, compat 0 {
-        /// A description of the failure, for logs.
-        failed: String,
-        groups: Vec<SuspectTail>,
-    }
-}
-
-imprint_proto::envelope! {
-    /// The log end of one suspect replica at the time of the failure.
-    #[derive(Debug, Clone, PartialEq)]
-    pub(crate) struct SuspectTail: version 0, compat 0 {
-        group: u64,
-        end_offset: u64,
-        end_term: u64,
-        end_index: u64,
-    }
-}
 
 /// The log end that a suspect replica must reach before it is trusted again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,7 +49,7 @@ struct RecoveryTarget {
 
 /// Stands for an unknown log position. It compares greater than every real one, so no applied term exceeds it.
 const UNKNOWN_POSITION: LogPos = LogPos {
-    term: u64::MAX,
+    term: marker::UNKNOWN,
     index: 0,
 };
 
@@ -88,8 +66,8 @@ pub(crate) struct SuspectReplicas {
 impl SuspectReplicas {
     /// Loads the marker that the previous run left. If it is unreadable, every Raft group that `all` returns is suspect.
     pub(crate) fn load(io: &Io, data_dir: &Path, all: impl Fn() -> Vec<u64>) -> Self {
-        let path = data_dir.join(MARKER_FILE_NAME);
-        let (failed, tails) = match read_marker_file(io, &path) {
+        let path = data_dir.join(SUSPECT);
+        let (failed, tails) = match marker::read(io.disk.as_ref(), &path) {
             Ok(None) => (String::new(), BTreeMap::new()),
             Ok(Some(record)) => {
                 tracing::warn!(failed = %record.failed, groups = record.groups.len(), "replicas may have lost their log tails: they neither vote nor campaign until they have caught up");
@@ -146,7 +124,7 @@ impl SuspectReplicas {
             true => "a damaged log was reset".to_owned(),
             false => self.failure_description.clone(),
         };
-        write_marker_file(io, &self.path, failed, all)
+        marker::write(io.disk.as_ref(), &self.path, failed, all)
     }
 
     fn allow_voting(&self, group: u64) {
@@ -175,14 +153,19 @@ impl SuspectReplicas {
             }
             return Ok(());
         }
-        write_marker_file(io, &self.path, self.failure_description.clone(), left)
+        marker::write(
+            io.disk.as_ref(),
+            &self.path,
+            self.failure_description.clone(),
+            left,
+        )
     }
 }
 
 impl RecoveryTarget {
-    /// The log end of every replica when the marker is unreadable.
+    /// The log end of every replica when the marker is unreadable, or the write-ahead log was damaged.
     const UNKNOWN: RecoveryTarget = RecoveryTarget {
-        end_offset: u64::MAX,
+        end_offset: marker::UNKNOWN,
         last_entry: UNKNOWN_POSITION,
         may_vote: false,
     };
@@ -222,25 +205,6 @@ fn target_from_record(wire: &SuspectTail) -> (u64, RecoveryTarget) {
     (wire.group, tail)
 }
 
-fn read_marker_file(io: &Io, path: &Path) -> io::Result<Option<SuspectRecord>> {
-    let Some(bytes) = read_if_there(io.disk.as_ref(), path)? else {
-        return Ok(None);
-    };
-    let record = envelope::decode_checked(bytes);
-    let record = record.map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e.to_string()))?;
-    Ok(Some(record))
-}
-
-fn write_marker_file(
-    io: &Io,
-    path: &Path,
-    failed: String,
-    groups: Vec<SuspectTail>,
-) -> io::Result<()> {
-    let bytes = envelope::encode_checked(&SuspectRecord { failed, groups });
-    replace_file(io.disk.as_ref(), path, &[&bytes])
-}
-
 impl Groups {
     /// Writes the suspect marker before the process exits on a disk failure. `group` owns the failed file; `None` marks all
     /// open replicas, as when the state log fails. Best effort. Blocks.
@@ -266,8 +230,8 @@ impl Groups {
             named.insert(open.id, tail.to_record(open.id));
         }
         let groups = named.values().cloned().collect();
-        if let Err(error) = write_marker_file(
-            &self.io,
+        if let Err(error) = marker::write(
+            self.io.disk.as_ref(),
             &self.suspect_replicas.path,
             failed.to_owned(),
             groups,

@@ -102,7 +102,8 @@ impl Checker<'_> {
         }
         let begins = |row: &Row| names.segments.iter().any(|at| at.base_offset == row.from);
         if let Some(segment) = self
-            .unreplayed
+            .wal
+            .incomplete
             .iter()
             .find(|segment| kept.is_some() && segment.starts_with(dir))
         {

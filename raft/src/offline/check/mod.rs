@@ -29,6 +29,7 @@ use crate::journal::integrity::damage::BadRange;
 use crate::journal::integrity::digest::SealedDigest;
 use crate::statelog::NodeState;
 use crate::statelog::history::HistoryMarks;
+use crate::statelog::wal::replay;
 
 /// The severity of a finding, from intact to damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -299,8 +300,7 @@ pub(crate) struct Checker<'a> {
     pub items: Vec<Item>,
     /// What the names in use lead to, once somebody has asked.
     in_use: OnceCell<Vec<FileId>>,
-    /// Segments that lack writes which are in the write-ahead log.
-    unreplayed: Vec<PathBuf>,
+    wal: replay::Preview,
     /// The Raft groups that have history, once the state log is read.
     history_marks: HistoryMarks,
 }
@@ -315,8 +315,7 @@ pub fn check(disk: &dyn Disk, place: &Place, options: &Options<'_>) -> Result<Re
         in_use: OnceCell::new(),
         history_marks: HistoryMarks::new(),
         // Without it, what the segments lack is reported as damage.
-        unreplayed: crate::statelog::wal::replay::incomplete_files(disk, &place.data.join(STATE))
-            .unwrap_or_default(),
+        wal: replay::preview(disk, &place.data.join(STATE)).unwrap_or_default(),
     };
     match &place.group {
         None => checker.everything(),

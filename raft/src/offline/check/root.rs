@@ -27,6 +27,8 @@ const NO_DIRECTORY: &str = "mount its disk, or move away whatever has this name:
 const CATCH_UP: &str =
     "nothing: it is removed once these Raft groups (all, if it can't be read) have caught up";
 
+const REPLAY_INTACT: &str = "start the node: it replays the intact frames, and fetches the rest from other replicas before it votes";
+
 const REPLACE_AGAIN: &str =
     "restore the file from a backup, or replace the volume again: `imprint member replace`";
 
@@ -55,6 +57,7 @@ impl Checker<'_> {
         if let Some(state) = &state {
             self.groups_without_directory(state)?;
             self.owner(state, node);
+            self.write_ahead_log(state);
         }
         self.meta()?;
         if has(QUARANTINE) {
@@ -230,6 +233,18 @@ impl Checker<'_> {
         }
         self.history_marks.clone_from(&scan.history_marks);
         Ok(Some(scan.state()))
+    }
+
+    fn write_ahead_log(&mut self, state: &NodeState) {
+        if wal::replay::dependent_groups(state).is_empty() {
+            return;
+        }
+        for name in &self.wal.damaged {
+            let path = self.data.join(STATE).join(name);
+            let found = "a part is unreadable, so any replica may lack its last batches";
+            let item = Item::new("write-ahead log", None, &path, Verdict::Damaged, found);
+            self.items.push(item.todo(REPLAY_INTACT));
+        }
     }
 
     /// A state log that somebody took from another node checks by itself; but the memberships in it say where its replicas live.
@@ -464,6 +479,7 @@ fn why(name: &str) -> &'static str {
         ("-formation", "a formation record that could not be read"),
         ("-meta", "a meta store that did not open"),
         ("-unknown-", "a foreign file"),
+        (".wal", "a damaged file of the write-ahead log"),
         ("state-", "a copy of the state log before its repair"),
         (".seg-at-", "truncated from a segment"),
     ];

@@ -27,7 +27,7 @@ use crate::journal::{LogPos, SegmentName, group_dir};
 use crate::offline::check::{Item, Place, Report, STATE, Verdict};
 use crate::offline::replica;
 use crate::owner::HISTORY_DIR;
-use crate::statelog::wal::replay::incomplete_files;
+use crate::statelog::wal::replay::preview;
 use crate::statelog::{GroupState, Presence, Record, StateLog};
 
 /// The damaged ranges of one replica, and what would take their place.
@@ -215,7 +215,9 @@ impl Gaps {
 
 /// Whether the last batches are in the write-ahead log only, or the last one lacks only its zeros.
 fn awaits_recovery(disk: &dyn Disk, data: &Path, dir: &Path) -> io::Result<bool> {
-    let unreplayed = incomplete_files(disk, &data.join(STATE)).unwrap_or_default();
+    let unreplayed = preview(disk, &data.join(STATE))
+        .unwrap_or_default()
+        .incomplete;
     let last = SegmentName::list(disk, dir)?.pop();
     let file = last.and_then(|name| disk.open(&dir.join(name.file_name()), OpenMode::Read).ok());
     let cut_short = file.map(|file| cut_short_batch(&*file, 0)).transpose()?;

@@ -9,6 +9,7 @@ use lz4_flex::block;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
 use super::UnsyncedWrite;
+use crate::datadir::GROUPS;
 use crate::disk::{self, DiskFile};
 
 pub(super) const MAGIC: [u8; 8] = *b"IMwal\0\0\x01";
@@ -19,6 +20,10 @@ const HEADER_LEN: usize = 12;
 const READ_AHEAD_BYTES: usize = 256 << 10;
 /// A longer body is verified before it gets memory, since the length after the last frame is arbitrary.
 const MAX_UNVERIFIED_BYTES: u64 = 2 << 20;
+/// A search for the next valid frame reaches past one damaged frame of the largest size.
+const SEARCHED_BYTES: usize = 4 << 20;
+/// Bounds a search through payloads that look like frames.
+const MAX_HASHED_BYTES: usize = 16 * SEARCHED_BYTES;
 /// The bit of the body length that marks a compressed body.
 const COMPRESSED: u32 = 1 << 31;
 /// The lengths of the bodies that may be compressed. A shorter one saves no block of the device.
@@ -130,48 +135,130 @@ impl Read for Sequential<'_> {
     }
 }
 
-/// Calls `each` with the path, position and bytes of every write before the file's first invalid frame. Holds one frame at a time.
+/// A frame's header.
+struct Header {
+    checksum: u64,
+    /// [`COMPRESSED`] or 0.
+    flag: u32,
+    length: u32,
+}
+
+impl Header {
+    fn take(bytes: &mut &[u8]) -> Option<Self> {
+        let (checksum, length) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u32_le().ok()?);
+        Some(Self {
+            checksum,
+            flag: length & COMPRESSED,
+            length: length & !COMPRESSED,
+        })
+    }
+
+    fn matches(&self, body: &[u8], salt: u64) -> bool {
+        xxh3_64_with_seed(body, seed(salt, self.flag)) == self.checksum
+    }
+}
+
+/// Calls `each` with the path, position and bytes of every write in the file's valid frames. Holds one frame at a time. Returns whether
+/// the file is damaged.
+///
+/// A frame is synced before the next one is written. So an invalid frame is the log's end, unless a valid one follows it.
 pub(super) fn for_each_write(
     file: &dyn DiskFile,
     mut each: impl FnMut(&str, u64, &[u8]) -> io::Result<()>,
-) -> io::Result<()> {
-    let (len, header) = (file.len()?, file.read_to_vec(MAGIC.len() + 8, 0)?);
-    let salt = header.strip_prefix(&MAGIC);
-    let Some(salt) = salt.and_then(|mut salt| salt.try_get_u64_le().ok()) else {
-        return Ok(());
+) -> io::Result<bool> {
+    let start = file.read_to_vec(FIRST_FRAME_POS as usize + HEADER_LEN, 0)?;
+    let Some(first_frame) = start.get(FIRST_FRAME_POS as usize..) else {
+        return Ok(false);
     };
+    let (magic, mut salt) = start.split_at(MAGIC.len());
+    let salt = salt.get_u64_le();
+    // A new file has only zeros until its header is synced.
+    let mut is_damaged = magic != MAGIC && first_frame.iter().any(|byte| *byte != 0);
     let mut pos = FIRST_FRAME_POS;
+    loop {
+        let invalid = read_frames(file, salt, pos, &mut each)?;
+        match find_frame_after(file, salt, invalid)? {
+            Some(next) => (pos, is_damaged) = (next, true),
+            None => return Ok(is_damaged),
+        }
+    }
+}
+
+/// Calls `each` for the writes from `pos` on. Returns the position of the first invalid frame.
+fn read_frames(
+    file: &dyn DiskFile,
+    salt: u64,
+    mut pos: u64,
+    mut each: impl FnMut(&str, u64, &[u8]) -> io::Result<()>,
+) -> io::Result<u64> {
+    let len = file.len()?;
     let mut reader = BufReader::with_capacity(READ_AHEAD_BYTES, Sequential { file, pos });
     let (mut header, mut body, mut plain) = ([0; HEADER_LEN], Vec::new(), Vec::new());
     while pos + HEADER_LEN as u64 <= len {
         reader.read_exact(&mut header)?;
-        let mut fields = &header[..];
-        let (checksum, length) = (fields.get_u64_le(), fields.get_u32_le());
-        let (flag, length) = (length & COMPRESSED, length & !COMPRESSED);
-        let (start, seed) = (pos + HEADER_LEN as u64, seed(salt, flag));
-        pos = start + u64::from(length);
-        if pos > len
-            || pos - start > MAX_UNVERIFIED_BYTES && hash(file, start..pos, seed)? != checksum
+        let header = Header::take(&mut &header[..]).expect("it is whole");
+        let start = pos + HEADER_LEN as u64;
+        let end = start + u64::from(header.length);
+        if end > len
+            || end - start > MAX_UNVERIFIED_BYTES
+                && hash(file, start..end, seed(salt, header.flag))? != header.checksum
         {
             break;
         }
-        body.resize(length as usize, 0);
+        body.resize(header.length as usize, 0);
         reader.read_exact(&mut body)?;
-        if xxh3_64_with_seed(&body, seed) != checksum {
+        if !header.matches(&body, salt) {
             break;
         }
-        let mut rest = match flag {
+        let mut rest = match header.flag {
             0 => &body[..],
             _ => decompress(&body, &mut plain)?,
         };
-        while !rest.is_empty() {
-            let Some((path, pos, bytes)) = take_write(&mut rest) else {
-                return Ok(());
-            };
+        while let Some((path, pos, bytes)) = take_write(&mut rest) {
             each(path, pos, bytes)?;
         }
+        pos = end;
     }
-    Ok(())
+    Ok(pos)
+}
+
+/// The position of the first valid frame within [`SEARCHED_BYTES`] after the invalid one, whose length cannot be trusted.
+fn find_frame_after(file: &dyn DiskFile, salt: u64, invalid: u64) -> io::Result<Option<u64>> {
+    let bytes = file.read_to_vec(SEARCHED_BYTES, invalid)?;
+    let mut budget = MAX_HASHED_BYTES;
+    // A body length is never 0, so this skips the zeros of an unused file.
+    let lengths = bytes.windows(HEADER_LEN).map(|header| &header[8..]);
+    for (skipped, _) in lengths
+        .enumerate()
+        .skip(1)
+        .filter(|(_, length)| *length != [0; 4])
+    {
+        let mut rest = &bytes[skipped..];
+        let header = Header::take(&mut rest).expect("it is whole");
+        let Some(body) = rest
+            .get(..header.length as usize)
+            .filter(|body| begins_well(body, header.flag))
+        else {
+            continue;
+        };
+        if header.matches(body, salt) {
+            return Ok(Some(invalid + skipped as u64));
+        }
+        match budget.checked_sub(body.len()) {
+            Some(left) => budget = left,
+            None => break,
+        }
+    }
+    Ok(None)
+}
+
+/// A quick test that spares nearly all positions their checksum.
+fn begins_well(mut body: &[u8], flag: u32) -> bool {
+    if flag == 0 {
+        return take_write(&mut body).is_some_and(|(path, ..)| path.starts_with(GROUPS));
+    }
+    let plain_len = body.try_get_u32_le().map_or(0, |length| length as usize);
+    COMPRESSIBLE_BYTES.contains(&plain_len) && body.len() < plain_len
 }
 
 fn hash(file: &dyn DiskFile, bytes: Range<u64>, seed: u64) -> io::Result<u64> {
@@ -199,7 +286,7 @@ mod tests {
     use crate::disk::{Disk, OpenMode, SimDisk};
 
     #[test]
-    fn frames_of_any_length_are_read_up_to_the_first_invalid_one() {
+    fn frames_of_any_length_are_read_up_to_the_first_with_an_old_salt() {
         let disk = SimDisk::new();
         disk.create_dir_all(Path::new("/data")).unwrap();
         let file = disk
@@ -208,7 +295,7 @@ mod tests {
         file.write_all_at(&[&MAGIC, &7_u64.to_le_bytes()], 0)
             .unwrap();
         let (long, mut pos) = (MAX_UNVERIFIED_BYTES as usize + 1, FIRST_FRAME_POS);
-        for (length, salt) in [(0, 7), (long, 7), (9000, 7), (5, 7), (long, 6), (9, 7)] {
+        for (length, salt) in [(0, 7), (long, 7), (9000, 7), (5, 7), (long, 6), (9, 6)] {
             let (mut frame, write) = (
                 Frame::new(),
                 UnsyncedWrite {
@@ -227,13 +314,13 @@ mod tests {
             pos += frame.len();
         }
         let mut lengths = Vec::new();
-        for_each_write(file.as_ref(), |path, pos, bytes| {
+        let is_damaged = for_each_write(file.as_ref(), |path, pos, bytes| {
             assert_eq!((path, pos), ("s", 3));
             lengths.push(bytes.len());
             Ok(())
         })
         .unwrap();
-        assert_eq!(lengths, [0, long, 9000, 5]);
+        assert_eq!((lengths, is_damaged), (vec![0, long, 9000, 5], false));
     }
 
     #[test]

@@ -5,8 +5,8 @@
 //! take turns, so that a checkpoint delays no append.
 //!
 //! Invariant: **every write in the WAL may be repeated at any time.** Whoever truncates or recreates a segment calls
-//! [`Wal::checkpoint_group`] first. Since no record cancels another, a damaged WAL can lose writes but never bring back truncated ones. Recovery
-//! detects the loss by the synced offset.
+//! [`Wal::checkpoint_group`] first. Since no record cancels another, a damaged WAL can lose writes but never bring back truncated ones. The
+//! replay reports damage before the last frame, and recovery detects any loss below the synced offset.
 //!
 //! A checkpoint costs a sync for each segment, however little that has got. So the files may grow with the Raft groups that they
 //! cover, which keeps the syncs per byte low.
@@ -301,7 +301,14 @@ impl Wal {
 
     fn checkpoint(&self, mut file: MutexGuard<'_, WalFile>) -> io::Result<()> {
         let bytes = self.next_size(&file);
+        let before = file.len();
         let done = file.checkpoint(&self.io, bytes, self.settings().entropy.next_u64());
+        if before > 0 && file.len() > before {
+            tracing::info!(
+                bytes = file.len(),
+                "a file of the write-ahead log has grown"
+            );
+        }
         done.inspect_err(|error| self.fail(file, error))
     }
 

@@ -1,4 +1,6 @@
 //! Replays the write-ahead log into the segments at start-up.
+//!
+//! A damaged frame may have held any replica's last acknowledged batches, which nothing else records. So the replicas become suspect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -6,7 +8,10 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use super::{FILE_NAMES, frame, sync_together};
+use crate::datadir::quarantine::Quarantine;
+use crate::datadir::suspect;
 use crate::disk::{self, Disk, DiskFile, Io, OpenMode};
+use crate::statelog::NodeState;
 
 /// The log is read once for each so many segments, which bounds the open files and needs no memory for its contents.
 const SEGMENTS_PER_PASS: usize = 128;
@@ -15,7 +20,23 @@ const SEGMENTS_PER_PASS: usize = 128;
 struct Log<'a> {
     disk: &'a dyn Disk,
     data: &'a Path,
-    files: Vec<Arc<dyn DiskFile>>,
+    files: Vec<(&'static str, Arc<dyn DiskFile>)>,
+}
+
+struct Survey {
+    /// The files that have writes in the log and still exist, with the number of those writes.
+    segments: Vec<(String, u64)>,
+    /// The names of the log's damaged files.
+    damaged: Vec<&'static str>,
+}
+
+/// What a replay would find.
+#[derive(Default)]
+pub(crate) struct Preview {
+    /// The files that it would change.
+    pub incomplete: Vec<PathBuf>,
+    /// The names of the log's damaged files.
+    pub damaged: Vec<&'static str>,
 }
 
 /// By path within the data directory.
@@ -25,28 +46,33 @@ impl<'a> Log<'a> {
     /// `dir` is the state log's directory.
     fn open(disk: &'a dyn Disk, dir: &'a Path) -> io::Result<Self> {
         let mut files = Vec::new();
-        for path in FILE_NAMES.map(|name| dir.join(name)) {
+        for name in FILE_NAMES {
+            let path = dir.join(name);
             if disk.is_file(&path)? {
-                files.push(disk.open(&path, OpenMode::Read)?);
+                files.push((name, disk.open(&path, OpenMode::Read)?));
             }
         }
         let data = disk::parent(dir)?;
         Ok(Self { disk, data, files })
     }
 
+    /// Returns the names of the damaged files.
     fn for_each_write(
         &self,
         mut each: impl FnMut(&str, u64, &[u8]) -> io::Result<()>,
-    ) -> io::Result<()> {
-        self.files
-            .iter()
-            .try_for_each(|file| frame::for_each_write(file.as_ref(), &mut each))
+    ) -> io::Result<Vec<&'static str>> {
+        let mut damaged = Vec::new();
+        for (name, file) in &self.files {
+            if frame::for_each_write(file.as_ref(), &mut each)? {
+                damaged.push(*name);
+            }
+        }
+        Ok(damaged)
     }
 
-    /// The files that have writes here and still exist, with the number of those writes.
-    fn segments(&self) -> io::Result<Vec<(String, u64)>> {
+    fn survey(&self) -> io::Result<Survey> {
         let mut counts = BTreeMap::<String, u64>::new();
-        self.for_each_write(|path, _, _| {
+        let damaged = self.for_each_write(|path, _, _| {
             match counts.get_mut(path) {
                 Some(count) => *count += 1,
                 None => _ = counts.insert(path.to_owned(), 1),
@@ -59,7 +85,8 @@ impl<'a> Log<'a> {
             parts.all(|part| matches!(part, Component::Normal(_)))
                 && self.disk.is_file(&self.data.join(path)).unwrap_or(true)
         });
-        Ok(counts.into_iter().collect())
+        let segments = counts.into_iter().collect();
+        Ok(Survey { segments, damaged })
     }
 
     /// Calls `each` for the writes to these segments, and returns their files.
@@ -89,10 +116,19 @@ impl<'a> Log<'a> {
 }
 
 /// Repeats the writes in their segments and syncs those, then deletes the WAL files. Blocks.
-pub(in crate::statelog) fn replay(io: &Io, dir: &Path) -> io::Result<()> {
+pub(in crate::statelog) fn replay(io: &Io, dir: &Path, state: &NodeState) -> io::Result<()> {
+    replay_and_delete(io, dir, state).map_err(|error| {
+        let reason = format!(
+            "the replay of the write-ahead log failed, and the next start repeats it: {error}"
+        );
+        io::Error::new(error.kind(), reason)
+    })
+}
+
+fn replay_and_delete(io: &Io, dir: &Path, state: &NodeState) -> io::Result<()> {
     let disk = io.disk.as_ref();
     let log = Log::open(disk, dir)?;
-    let segments = log.segments()?;
+    let Survey { segments, damaged } = log.survey()?;
     for some in segments.chunks(SEGMENTS_PER_PASS) {
         // Write even if the file seems to have these bytes: after a failed sync, the page cache may hold data that the disk
         // lacks.
@@ -102,9 +138,20 @@ pub(in crate::statelog) fn replay(io: &Io, dir: &Path) -> io::Result<()> {
         })?;
         sync_together(files.into_values().map(Ok))?;
     }
-    drop(log);
+    let Log { data, files, .. } = log;
+    drop(files);
     if !segments.is_empty() {
         tracing::info!(segments = segments.len(), "replayed the write-ahead log");
+    }
+    let groups = dependent_groups(state);
+    for name in damaged.into_iter().filter(|_| !groups.is_empty()) {
+        let failed = format!("{name} of the write-ahead log was damaged");
+        let aside = io.space.with_reserve(disk, || {
+            suspect::add(disk, data, &failed, &groups)?;
+            Quarantine::new(disk, data, io.clock.now_micros())
+                .set_aside(&dir.join(name), &format!("state-{name}"))
+        })?;
+        tracing::warn!(aside = %aside.display(), "the write-ahead log is damaged; only its intact frames were replayed");
     }
     for path in FILE_NAMES.map(|name| dir.join(name)) {
         // Empty the file durably first. A power loss could undo the unsynced removal, and old writes would be replayed after a
@@ -117,10 +164,16 @@ pub(in crate::statelog) fn replay(io: &Io, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The files that a replay would change. Writes nothing.
-pub(crate) fn incomplete_files(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<PathBuf>> {
+/// The Raft groups whose last writes may be only in the log. A clean shutdown syncs a group's segments.
+pub(crate) fn dependent_groups(state: &NodeState) -> Vec<u64> {
+    let unclean = state.groups.iter().filter(|(_, kept)| kept.clean.is_none());
+    unclean.map(|(group, _)| *group).collect()
+}
+
+/// Writes nothing.
+pub(crate) fn preview(disk: &dyn Disk, dir: &Path) -> io::Result<Preview> {
     let (log, mut incomplete) = (Log::open(disk, dir)?, BTreeSet::new());
-    let segments = log.segments()?;
+    let Survey { segments, damaged } = log.survey()?;
     for some in segments.chunks(SEGMENTS_PER_PASS) {
         log.pass(some, OpenMode::Read, |path, file, pos, bytes| {
             if !file
@@ -132,5 +185,9 @@ pub(crate) fn incomplete_files(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<Pa
             Ok(())
         })?;
     }
-    Ok(incomplete.iter().map(|path| log.data.join(path)).collect())
+    let incomplete = incomplete.iter().map(|path| log.data.join(path)).collect();
+    Ok(Preview {
+        incomplete,
+        damaged,
+    })
 }

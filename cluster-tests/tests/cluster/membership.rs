@@ -426,6 +426,8 @@ async fn one_surviving_directory_becomes_a_new_cluster_that_grows_again() {
     clients::write(&cluster).await;
     run(&cluster, "topic create elsewhere -r 1");
     run(&cluster, "topic move elsewhere --to 3 --wait");
+    run(&cluster, "topic create alone -r 1");
+    run(&cluster, "topic move alone --to 1 --wait");
     let load = Load::start_paced(&cluster, TOPIC, 2, PACE);
     load.wait_for(20).await;
     let (ledger, kept) = (load.finish().await, topic(&cluster, TOPIC).await);
@@ -441,15 +443,18 @@ async fn one_surviving_directory_becomes_a_new_cluster_that_grows_again() {
     refused(&cluster, &format!("{recover} --yes"), "another process");
     cluster.kill_all();
     refused(&cluster, &recover, "--yes is required");
-    let plan = run(&cluster, &format!("{recover} --dry-run"));
-    let says = |partition: &str, loss: &str| {
-        plan.lines()
-            .any(|line| line.starts_with(partition) && line.contains(loss))
+    let assert_loses = |partition: &str, loss: &str| {
+        let plan = run(&cluster, &format!("{recover} --dry-run"));
+        let says = |line: &str| line.starts_with(partition) && line.contains(loss);
+        assert!(plan.lines().any(says), "{plan}");
     };
-    assert!(
-        says("payments/0", "messages from offset 4") && says("elsewhere/0", "everything"),
-        "{plan}"
-    );
+    assert_loses("payments/0", "messages from offset 4");
+    assert_loses("elsewhere/0", "everything");
+    assert_loses("alone/0", "nothing");
+    let marker = cluster.node(1).data_dir.join("suspect");
+    std::fs::write(&marker, "").unwrap();
+    assert_loses("alone/0", "messages from offset 0");
+    std::fs::remove_file(marker).unwrap();
     // Twice, as after an interruption.
     run(&cluster, &format!("{recover} --yes"));
     run(&cluster, &format!("{recover} --yes"));

@@ -58,7 +58,7 @@ pub struct Remains {
     pub offsets: Option<Range<u64>>,
     /// The history files that the replica lacks, with their offsets.
     pub missing_files: Vec<(Range<u64>, String)>,
-    /// Whether there was no other replica, so that nothing is missing.
+    /// Whether nothing is missing: there was no other replica, and the node has no sign of lost entries.
     pub is_complete: bool,
     has_transactions: bool,
 }
@@ -171,7 +171,8 @@ impl Recovery {
         let is_complete = partition
             .replicas
             .iter()
-            .all(|one| Some(one.replica_id) == replica);
+            .all(|one| Some(one.replica_id) == replica)
+            && !Survivor::has_suspects(&self.io, &self.dir)?;
         Ok(Remains {
             topic: Arc::clone(topic),
             index,

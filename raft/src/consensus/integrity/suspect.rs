@@ -11,6 +11,8 @@
 //!   wins. They keep reporting themselves as suspect until they have caught up, so that each of them reaches the same
 //!   conclusion. A replica on a replaced volume counts towards that majority, but still does not vote.
 //!
+//! One of two replicas votes throughout, since the other has every committed entry.
+//!
 //! A replica whose log was reset to the leader's start offset is suspect too, until it reaches the leader's log end at
 //! that time and has caught up with a leader. It has surely dropped entries, so among a suspect majority it only votes, and
 //! campaigns only if all voters are suspect.

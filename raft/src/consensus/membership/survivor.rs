@@ -300,6 +300,12 @@ impl Survivor {
         self.0.close().await
     }
 
+    /// Whether any replica in this data directory may have lost acknowledged entries.
+    #[doc(hidden)]
+    pub fn has_suspects(io: &Io, data_dir: &Path) -> io::Result<bool> {
+        io.disk.exists(&data_dir.join(crate::datadir::SUSPECT))
+    }
+
     /// Ends a volume replacement, which would wait for the lost voters.
     pub fn abandon_renewal(io: &Io, data_dir: &Path) -> io::Result<()> {
         remove_if_there(io.disk.as_ref(), &VolumeReplacement::path(data_dir))?;

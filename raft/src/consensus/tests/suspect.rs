@@ -305,28 +305,32 @@ async fn a_marker_that_cannot_be_read_makes_every_group_suspect() {
 
 /// The write-ahead log's replay leaves this mark.
 #[tokio::test(start_paused = true)]
-async fn a_replica_with_an_unknown_log_end_gives_no_vote_to_one_that_is_behind() {
-    let (disks, config) = (disks(), GroupsConfig::default());
-    let mut cluster = TestCluster::start_on(3, config.clone(), |id| io_on(&disks[&id])).await;
-    let mut replicas = cluster.open_group(GROUP).await;
-    write(&replicas, b"before").await;
-    for id in 1..=3 {
-        cluster.stop(id).await;
-    }
-    crate::datadir::suspect::add(&disks[&1], &cluster.path_of(1), "a test says so", &[GROUP])
-        .unwrap();
-    for id in 1..=3 {
-        cluster
-            .restart(id, config.clone(), io_on(&disks[&id]))
-            .await;
-        replicas.insert(id, cluster.open_on(id, GROUP).await);
-        if id == 2 {
-            tokio::time::sleep(config.election_timeout_max * 3).await;
-            assert!(!replicas[&1].is_leader() && !replicas[&2].is_leader());
+async fn a_replica_with_an_unknown_log_end_votes_only_if_it_is_one_of_two() {
+    for count in [2, 3] {
+        let (disks, config) = (disks(), GroupsConfig::default());
+        let mut cluster =
+            TestCluster::start_on(count, config.clone(), |id| io_on(&disks[&id])).await;
+        let mut replicas = cluster.open_group(GROUP).await;
+        write(&replicas, b"before").await;
+        for id in 1..=count {
+            cluster.stop(id).await;
         }
+        crate::datadir::suspect::add(&disks[&1], &cluster.path_of(1), "a test says so", &[GROUP])
+            .unwrap();
+        for id in 1..=count {
+            cluster
+                .restart(id, config.clone(), io_on(&disks[&id]))
+                .await;
+            replicas.insert(id, cluster.open_on(id, GROUP).await);
+            if id == 2 {
+                tokio::time::sleep(config.election_timeout_max * 3).await;
+                assert!(!replicas[&1].is_leader());
+                assert_eq!(replicas[&2].is_leader(), count == 2);
+            }
+        }
+        eventually!("the marker is gone", !has_marker(&disks[&1])).await;
+        assert_eq!(replicas[&1].commit_offset(), 1);
     }
-    eventually!("the marker is gone", !has_marker(&disks[&1])).await;
-    assert_eq!(replicas[&1].commit_offset(), 1);
 }
 
 #[tokio::test(start_paused = true)]

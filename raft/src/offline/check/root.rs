@@ -27,7 +27,7 @@ const NO_DIRECTORY: &str = "mount its disk, or move away whatever has this name:
 const CATCH_UP: &str =
     "nothing: it is removed once these Raft groups (all, if it can't be read) have caught up";
 
-const REPLAY_INTACT: &str = "start the node: it replays the intact frames, and fetches the rest from other replicas before it votes";
+const REPLAY_INTACT: &str = "start the node: it replays the intact frames, and fetches the rest from other replicas; a partition without any may then need `imprint log repair --give-up`";
 
 const REPLACE_AGAIN: &str =
     "restore the file from a backup, or replace the volume again: `imprint member replace`";

@@ -178,6 +178,8 @@ pub(super) fn for_each_write(
     loop {
         let invalid = read_frames(file, salt, pos, &mut each)?;
         match find_frame_after(file, salt, invalid)? {
+            // A running node may have written both frames since the read, so read there once more.
+            Some(_) if invalid != pos => pos = invalid,
             Some(next) => (pos, is_damaged) = (next, true),
             None => return Ok(is_damaged),
         }

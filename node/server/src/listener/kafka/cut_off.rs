@@ -23,6 +23,16 @@ pub(super) async fn knows_too_little(server: &Server) -> bool {
     server.core.node.is_sidelined() || is_cut_off(server).await
 }
 
+/// Whether a producer must get its id from another node. Never waits: [`next`] could close the connection before the answer.
+pub(super) fn sends_producer_away(call: &Call) -> bool {
+    let server = call.server();
+    let (time, is_sidelined) = (time_in_minority(server), server.core.node.is_sidelined());
+    if is_sidelined || time >= Some(GRACE) {
+        close_after_answering(call);
+    }
+    is_sidelined || time.is_some()
+}
+
 /// How long this node has been in a minority. [`next`] asks often enough to keep it current.
 fn time_in_minority(server: &Server) -> Option<Duration> {
     let is_in_minority = server.core.node.is_in_minority();

@@ -242,8 +242,7 @@ pub(super) async fn init_producer_id(
     request: InitProducerIdRequest,
 ) -> InitProducerIdResponse {
     let response = InitProducerIdResponse::default().with_producer_epoch(-1);
-    if cut_off::knows_too_little(call.server()).await {
-        cut_off::close_after_answering(call);
+    if cut_off::sends_producer_away(call) {
         // A transactional producer must look its coordinator up again, or it would come back here.
         return response.with_error_code(match request.transactional_id {
             Some(_) => ResponseError::CoordinatorNotAvailable.code(),

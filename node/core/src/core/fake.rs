@@ -72,6 +72,9 @@ impl Replicas for FakeNode {
         machine: Box<dyn Machine>,
     ) -> Result<(), ReplicaError> {
         let cluster = self.cluster.upgrade().expect("cluster");
+        if cluster.failing_disks.lock().contains(&self.id) {
+            return Err(ReplicaError("a read failed".into()));
+        }
         let leader = replica.members.values().next().expect("member").0;
         let group = cluster.group_or(replica.group.0, leader.0);
         group.state.lock().roll.get_or_insert(replica.roll);
@@ -158,6 +161,8 @@ pub struct FakeCluster {
     pub groups: Mutex<BTreeMap<u64, Arc<FakeGroup>>>,
     pub down: Mutex<BTreeSet<u64>>,
     pub slow_disks: Mutex<BTreeSet<u64>>,
+    /// Nodes that can open no replica.
+    pub failing_disks: Mutex<BTreeSet<u64>>,
     pub lose_answers_of: Mutex<BTreeSet<u64>>,
 }
 
@@ -183,6 +188,7 @@ impl FakeCluster {
             groups: Mutex::default(),
             down: Mutex::default(),
             slow_disks: Mutex::default(),
+            failing_disks: Mutex::default(),
             lose_answers_of: Mutex::default(),
         });
         let controller = cluster.group_or(CONTROLLER.0, 1);

@@ -29,7 +29,7 @@ use removals::Removals;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-/// The pause after a pass that failed.
+/// The pause after a pass that failed. It doubles only once it has passed, since a burst of state changes also causes passes.
 const RETRY: Backoff = Backoff::from_millis(1_000, 60_000);
 /// A replica that was closed for a repair and then did not open is missed after this long.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(10);
@@ -126,27 +126,28 @@ pub async fn run(core: Arc<Core>, segment_bytes: u64) {
     wait_replayed(&core).await;
     let mut states = core.parts.controller.clone();
     let mut stopping = core.stopping();
-    let (mut backoff, mut removals) = (RETRY, Removals::new(&core));
+    let (mut failed_pauses, mut removals) = (0_u32, Removals::new(&core));
     let mut opens = Opens::default();
     // No replica was removed before the logical version of moves.
     let noted = core.parts.versions.own().noted;
     let mut may_create = feature(MEMBERSHIP).is_some_and(|moves| noted < moves.since);
     loop {
         let state = Arc::clone(&states.borrow_and_update());
-        let retry = match apply(
+        let pass = apply(
             &core,
             &state,
             (&mut opens, &mut removals),
             segment_bytes,
             may_create,
         )
-        .await
-        {
+        .await;
+        let has_failed = matches!(pass, Pass::Failed);
+        let retry = match pass {
             Pass::Done => {
-                backoff = RETRY;
+                failed_pauses = 0;
                 LOOK_AGAIN_AFTER
             }
-            Pass::Failed => backoff.advance(),
+            Pass::Failed => RETRY.after(failed_pauses),
             Pass::NeedsCurrentState => {
                 let context = CallContext::node(CATCH_UP_TIMEOUT);
                 may_create = Box::pin(core.catch_up_with_controller(&context))
@@ -164,7 +165,7 @@ pub async fn run(core: Arc<Core>, segment_bytes: u64) {
             changed = states.changed() => if changed.is_err() { return },
             () = removals.late_success() => {}
             () = opens.late_end() => {}
-            () = tokio::time::sleep(retry) => {}
+            () = tokio::time::sleep(retry) => failed_pauses += u32::from(has_failed),
         }
     }
 }

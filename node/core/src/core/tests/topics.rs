@@ -204,3 +204,28 @@ async fn a_replica_that_was_closed_and_did_not_open_is_opened_again() {
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(node.core_groups(), all);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_of_changes_does_not_put_off_the_next_attempt_to_open_a_replica() {
+    let cluster = FakeCluster::start(3).await;
+    cluster.failing_disks.lock().insert(3);
+    let creating = Arc::clone(&cluster);
+    tokio::spawn(async move { create(&creating, 1, "t", 1, 3).await });
+    let core = cluster.core(1);
+    while core.controller().topics.is_empty() {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    for days in 1..=8 {
+        let request = v1::UpdateTopicRequest {
+            name: "t".into(),
+            set: [("retention_ms".into(), format!("{days}d"))].into(),
+            unset: Vec::new(),
+        };
+        core.update_topic(request, &context()).await.expect("set");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    assert!(cluster.nodes[2].open_groups().is_empty());
+    cluster.failing_disks.lock().clear();
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert_eq!(cluster.nodes[2].open_groups().len(), 1);
+}

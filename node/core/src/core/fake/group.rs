@@ -48,6 +48,8 @@ pub struct GroupState {
     pub damaged_stamps: BTreeSet<u64>,
     /// Nodes whose reads never return.
     pub hanging: BTreeSet<u64>,
+    /// How long a search by time takes to return what it found.
+    pub search_delay: Option<Duration>,
     /// The next proposal is answered with this.
     pub fail_next: Option<ProposeError>,
     commits: BTreeMap<u64, watch::Sender<u64>>,
@@ -392,12 +394,17 @@ impl Replica for FakeReplica {
     }
 
     async fn offset_for_time(&self, timestamp_us: u64) -> Result<u64, ReadError> {
-        let state = self.group.state.lock();
-        let found = state
-            .batches
-            .iter()
-            .find(|b| b.base_timestamp() >= timestamp_us);
-        Ok(found.map_or_else(|| state.end(), StampedBatch::base_offset))
+        let (offset, delay) = {
+            let state = self.group.state.lock();
+            let mut batches = state.batches.iter();
+            let found = batches.find(|b| b.base_timestamp() >= timestamp_us);
+            let offset = found.map_or_else(|| state.end(), StampedBatch::base_offset);
+            (offset, state.search_delay)
+        };
+        if let Some(delay) = delay {
+            tokio::time::sleep(delay).await;
+        }
+        Ok(offset)
     }
 
     fn segments(&self) -> Vec<SegmentSummary> {

@@ -127,13 +127,15 @@ impl Fetch {
 
     async fn time_here(&self, found: &Found, timestamp_us: u64) -> Result<v1::TimeOffset, Failure> {
         let replica = self.node.open_replica(found.group())?;
+        // Read first: a search that finds nothing returns the log's end, where an older batch may be committed meanwhile.
+        let commit = replica.offsets().commit;
         let offset = replica.offset_for_time(timestamp_us).await;
         let log = replica.offsets();
         let offset = offset.map_err(|error| read_failure_at(replica.as_ref(), log.start, error))?;
         Ok(v1::TimeOffset {
             partition: found.index,
-            offset: offset.clamp(log.start, log.commit.max(log.start)),
-            found: offset < log.commit,
+            offset: offset.clamp(log.start, commit.max(log.start)),
+            found: offset < commit,
         })
     }
 

@@ -530,6 +530,27 @@ async fn times_and_epochs_are_found_from_every_node() {
     }
 }
 
+/// A consumer would take such a match for a restored log.
+#[tokio::test(start_paused = true)]
+async fn a_search_by_time_finds_no_older_batch_that_is_committed_meanwhile() {
+    let cluster = with_topic().await;
+    cluster.group(1).state.lock().search_delay = Some(Duration::from_millis(100));
+    let (core, context) = (cluster.core(1), context());
+    let request = v1::OffsetForTimeRequest {
+        topic: "t".into(),
+        timestamp_us: u64::MAX / 2,
+        ..v1::OffsetForTimeRequest::default()
+    };
+    let writes = async {
+        for _ in 0..10 {
+            tokio::time::sleep(Duration::from_millis(30)).await;
+            core.send(send(batch(1)), &context).await.expect("sent");
+        }
+    };
+    let (answer, ()) = tokio::join!(core.offset_for_time(request, &context), writes);
+    assert!(!answer.expect("answered").offsets[0].found);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_lags_does_not_take_its_own_end_for_the_end_of_the_log() {
     let cluster = with_topic().await;

@@ -15,6 +15,7 @@ use crate::statelog::NodeState;
 
 /// The log is read once for each so many segments, which bounds the open files and needs no memory for its contents.
 const SEGMENTS_PER_PASS: usize = 128;
+const PAGE_BYTES: u64 = 4096;
 
 /// The files of a log that a node has left.
 struct Log<'a> {
@@ -115,6 +116,46 @@ impl<'a> Log<'a> {
     }
 }
 
+/// The end of a segment's last write, which waits for the next write to complete its page. Before it changes a part of a page that
+/// is not cached, the system reads that page, which would cost one disk operation for each batch.
+#[derive(Default)]
+struct PartialPage {
+    pos: u64,
+    bytes: Vec<u8>,
+}
+
+impl PartialPage {
+    /// Passes `bytes` to `write`, after what was held back, but for those beyond the last page boundary.
+    fn append(
+        &mut self,
+        pos: u64,
+        bytes: &[u8],
+        write: impl Fn(&[u8], u64) -> io::Result<()>,
+    ) -> io::Result<()> {
+        if pos != self.pos + self.bytes.len() as u64 {
+            self.write_all_but(0, &write)?;
+            self.pos = pos;
+        }
+        self.bytes.extend_from_slice(bytes);
+        let in_last_page = (self.pos + self.bytes.len() as u64) % PAGE_BYTES;
+        self.write_all_but(in_last_page as usize, write)
+    }
+
+    fn write_all_but(
+        &mut self,
+        kept: usize,
+        write: impl Fn(&[u8], u64) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let length = self.bytes.len().saturating_sub(kept);
+        if length > 0 {
+            write(&self.bytes[..length], self.pos)?;
+            self.bytes.drain(..length);
+            self.pos += length as u64;
+        }
+        Ok(())
+    }
+}
+
 /// Repeats the writes in their segments and syncs those, then deletes the WAL files. Blocks.
 pub(in crate::statelog) fn replay(io: &Io, dir: &Path, state: &NodeState) -> io::Result<()> {
     replay_and_delete(io, dir, state).map_err(|error| {
@@ -129,13 +170,21 @@ fn replay_and_delete(io: &Io, dir: &Path, state: &NodeState) -> io::Result<()> {
     let disk = io.disk.as_ref();
     let log = Log::open(disk, dir)?;
     let Survey { segments, damaged } = log.survey()?;
+    let write = |file: &dyn DiskFile, bytes: &[u8], pos| {
+        io.space
+            .with_reserve(disk, || file.write_all_at(&[bytes], pos))
+    };
     for some in segments.chunks(SEGMENTS_PER_PASS) {
+        let mut ends = BTreeMap::<&str, PartialPage>::new();
         // Write even if the file seems to have these bytes: after a failed sync, the page cache may hold data that the disk
         // lacks.
-        let files = log.pass(some, OpenMode::Write, |_, file, pos, bytes| {
-            io.space
-                .with_reserve(disk, || file.write_all_at(&[bytes], pos))
+        let files = log.pass(some, OpenMode::Write, |path, file, pos, bytes| {
+            let end = ends.entry(path).or_default();
+            end.append(pos, bytes, |bytes, pos| write(file, bytes, pos))
         })?;
+        for (path, mut end) in ends {
+            end.write_all_but(0, |bytes, pos| write(files[path].as_ref(), bytes, pos))?;
+        }
         sync_together(files.into_values().map(Ok))?;
     }
     let Log { data, files, .. } = log;
@@ -190,4 +239,28 @@ pub(crate) fn preview(disk: &dyn Disk, dir: &Path) -> io::Result<Preview> {
         incomplete,
         damaged,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+
+    #[test]
+    fn only_the_ends_of_a_run_of_writes_change_a_part_of_a_page() {
+        let (writes, mut end) = (RefCell::new(Vec::new()), PartialPage::default());
+        let write = |bytes: &[u8], pos| {
+            writes.borrow_mut().push(pos..pos + bytes.len() as u64);
+            Ok(())
+        };
+        for (pos, length) in [(100, 5000), (5100, 10), (5110, 9000), (50, 20)] {
+            end.append(pos, &vec![1; length], write).unwrap();
+        }
+        end.write_all_but(0, write).unwrap();
+        assert_eq!(
+            writes.take(),
+            [100..4096, 4096..12288, 12288..14110, 50..70]
+        );
+    }
 }

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use imprint_cluster_tests::cluster::{Cluster, binary};
+use imprint_corpus::eventually;
 
 pub const REQUIRED: (&str, &str) = ("IMPRINT_AUTH_REQUIRED", "true");
 pub const PASSWORD: &str = "s3cret-of-the-app";
@@ -203,8 +204,12 @@ async fn the_leader_checks_a_forwarded_request_again() {
         1,
         "PERMISSION_DENIED",
     );
-    let logs = [1, 2, 3].map(|id| cluster.log_of(id)).concat();
-    assert!(logs.contains(r#"user="app" via=forwarded"#));
+    eventually!(
+        "the leader logs its refusal",
+        [1, 2, 3].map(|id| cluster.log_of(id)).concat(),
+        |logs| logs.contains(r#"user="app" via=forwarded"#)
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

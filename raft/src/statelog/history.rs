@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 
 use super::{Record, StateLog};
 
-/// The ids of the Raft groups that have history, and possibly [`COMPRESSED_WAL`].
+/// The ids of the Raft groups that have history, and possibly [`WAL_OF_VERSION_8`].
 pub(crate) type HistoryMarks = BTreeSet<u64>;
 
-/// The node's own mark, which is kept in the same way: its write-ahead log may have compressed frames. No Raft group has this id.
-pub(super) const COMPRESSED_WAL: u64 = u64::MAX;
+/// The node's own mark, which is kept in the same way: its write-ahead log has the format of logical version 8. No Raft group has this id.
+pub(super) const WAL_OF_VERSION_8: u64 = u64::MAX;
 
 /// Removes the mark of a Raft group that `record` drops.
 pub(super) fn forget_if_dropped(marks: &mut HistoryMarks, record: &Record) {

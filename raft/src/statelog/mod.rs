@@ -292,20 +292,28 @@ impl StateLog {
         self.wal.enable(wal_bytes, true, entropy);
     }
 
-    /// Lets the write-ahead log compress its frames, once a record says so that binaries before logical version 8 refuse. Their
-    /// offline repair ignores the directory's version, and would end its replay at the first such frame and delete the rest.
+    /// Lets the write-ahead log compress its frames and add trailers, once a record says so that binaries before logical version 8
+    /// refuse. Their offline repair ignores the directory's version, and would end its replay at the first such frame and delete the
+    /// rest. The record also says that both files exist.
     #[doc(hidden)]
     pub fn compress_shared_syncs(self: &Arc<Self>) {
-        if !self.queue_history_mark(history::COMPRESSED_WAL) {
-            return self.wal.enable_compression();
+        if self.has_history(history::WAL_OF_VERSION_8) {
+            return self.wal.enable_version_8();
         }
-        let wal = Arc::clone(&self.wal);
-        let enable = move |recorded: io::Result<()>| {
-            if recorded.is_ok() {
-                wal.enable_compression();
+        let log = Arc::clone(self);
+        self.io.offload.run(Box::new(move || {
+            if let Err(error) = log.wal.create_files() {
+                return tracing::warn!(%error, "the write-ahead log keeps its old format until the next start");
             }
-        };
-        self.append(Vec::new(), Box::new(enable));
+            log.queue_history_mark(history::WAL_OF_VERSION_8);
+            let wal = Arc::clone(&log.wal);
+            let enable = move |recorded: io::Result<()>| {
+                if recorded.is_ok() {
+                    wal.enable_version_8();
+                }
+            };
+            log.append(Vec::new(), Box::new(enable));
+        }));
     }
 
     /// The size of one copy.

@@ -105,7 +105,7 @@ impl StateLog {
         let quarantine = Quarantine::new(disk.as_ref(), data, io.clock.now_micros());
         let files = rewrite_differing_copies(disk.as_ref(), &quarantine, dir, &copies, &scan)
             .map_err(wrap)?;
-        replay(&io, dir, &state).map_err(wrap)?;
+        replay(&io, dir, &state, &scan.history_marks).map_err(wrap)?;
         let peers = scan.peers.unwrap_or_default();
         let log = Self::from_parts(io, dir, files, state, peers, scan.history_marks);
         if !log.clean_shutdowns.lock().is_empty() {

@@ -10,7 +10,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use imprint_proto::envelope::{self, EnvelopeError};
 
-use super::history::{COMPRESSED_WAL, HistoryMarks};
+use super::history::{HistoryMarks, WAL_OF_VERSION_8};
 use super::peers::{self, PeerStarts};
 use super::types::{
     CleanStop, Control, ControlKind, GroupState, LogPos, Marks, PendingCut, RollSettings,
@@ -134,7 +134,7 @@ const KIND_OPENED: u8 = 14;
 const KIND_GROUP_DROPPED: u8 = 15;
 const KIND_HAS_PRODUCERS: u8 = 16;
 const KIND_HAS_HISTORY: u8 = 17;
-const KIND_COMPRESSED_WAL: u8 = 18;
+const KIND_WAL_OF_VERSION_8: u8 = 18;
 
 /// The first bytes of every frame.
 pub(crate) const MAGIC: [u8; 4] = *b"IMsl";
@@ -166,7 +166,7 @@ pub(super) fn peers_in_flush(payload: Bytes) -> Option<PeerStarts> {
 pub(super) fn encode_history_marks(groups: &HistoryMarks, out: &mut BytesMut) {
     for &group in groups {
         let kind = match group {
-            COMPRESSED_WAL => KIND_COMPRESSED_WAL,
+            WAL_OF_VERSION_8 => KIND_WAL_OF_VERSION_8,
             _ => KIND_HAS_HISTORY,
         };
         let body = envelope::encode(&Numbers { values: vec![] });
@@ -174,10 +174,10 @@ pub(super) fn encode_history_marks(groups: &HistoryMarks, out: &mut BytesMut) {
     }
 }
 
-/// The Raft group that this payload marks as having history, or [`COMPRESSED_WAL`], if it is such a mark.
+/// The Raft group that this payload marks as having history, or [`WAL_OF_VERSION_8`], if it is such a mark.
 pub(super) fn history_mark(payload: Bytes) -> Option<u64> {
     let StateRecord { kind, group, .. } = envelope::decode(payload).ok()?;
-    matches!(kind, KIND_HAS_HISTORY | KIND_COMPRESSED_WAL).then_some(group)
+    matches!(kind, KIND_HAS_HISTORY | KIND_WAL_OF_VERSION_8).then_some(group)
 }
 
 fn encode_frame(record: &StateRecord, out: &mut BytesMut) {
@@ -368,7 +368,7 @@ fn from_envelope(outer: StateRecord) -> Result<Record, RecordError> {
     if kind == KIND_CONTROL_ENTRY {
         return decode_control(group, body);
     }
-    if !(KIND_HEAD..=KIND_COMPRESSED_WAL).contains(&kind) {
+    if !(KIND_HEAD..=KIND_WAL_OF_VERSION_8).contains(&kind) {
         return Err(RecordError::UnknownKind(kind));
     }
     let Numbers { values } = envelope::decode(body)?;
@@ -460,7 +460,7 @@ fn from_envelope(outer: StateRecord) -> Result<Record, RecordError> {
         }
         KIND_OPENED => Record::Opened,
         KIND_GROUP_DROPPED => Record::Dropped { group },
-        KIND_HAS_HISTORY | KIND_COMPRESSED_WAL => Record::Flush { synced_len: 0 },
+        KIND_HAS_HISTORY | KIND_WAL_OF_VERSION_8 => Record::Flush { synced_len: 0 },
         _ => Record::Producers { group },
     })
 }

@@ -239,9 +239,9 @@ impl Checker<'_> {
         if wal::replay::dependent_groups(state).is_empty() {
             return;
         }
-        for name in &self.wal.damaged {
+        for name in self.wal.conditions.damaged(&self.history_marks) {
             let path = self.data.join(STATE).join(name);
-            let found = "a part is unreadable, so any replica may lack its last batches";
+            let found = "missing or partly unreadable, so any replica may lack its last batches";
             let item = Item::new("write-ahead log", None, &path, Verdict::Damaged, found);
             self.items.push(item.todo(REPLAY_INTACT));
         }

@@ -9,9 +9,10 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-use super::frame::{FIRST_FRAME_POS, Frame, MAGIC};
+use super::frame::Frame;
+use super::header::{self, FIRST_FRAME_POS, HEADER_BYTES};
 use super::{UnsyncedWrite, sync_together};
-use crate::disk::{self, DiskFile, Io, OpenMode, is_no_space};
+use crate::disk::{self, Disk, DiskFile, Io, OpenMode, is_no_space};
 
 pub(super) const MIN_FILE_BYTES: u64 = 2 * FIRST_FRAME_POS;
 /// An erasure joins writes that are this close, since a device counts operations.
@@ -82,8 +83,10 @@ impl WalFile {
 
     /// Writes and syncs a frame. Returns false if this file or the disk is full, or the file is not created yet.
     pub fn append(&mut self, frame: &mut Frame, writes: &[UnsyncedWrite]) -> io::Result<bool> {
-        let end = self.free_range.start + frame.len();
         let saved_bytes = self.saved_bytes + frame.plain_len() - frame.len();
+        let start = self.free_range.start;
+        let trailer = frame.finish(self.salt, start);
+        let end = start + frame.len() + trailer.len() as u64;
         let fits = end + saved_bytes <= self.free_range.end;
         let Some(file) = self.file.as_ref().filter(|_| fits) else {
             return Ok(false);
@@ -93,18 +96,14 @@ impl WalFile {
                 .iter()
                 .map(|write| ((write.group, Arc::clone(&write.path)), write.file.clone())),
         );
-        let in_file =
-            |at: u64| u32::try_from(self.free_range.start + at).expect("the file is below 4 GiB");
+        let in_file = |at: u64| u32::try_from(start + at).expect("the file is below 4 GiB");
         self.places
             .extend(frame.writes.iter().map(|(group, bytes)| Place {
                 group: *group,
                 start: in_file(bytes.start),
                 end: in_file(bytes.end),
             }));
-        match file.write_all_at(
-            &[frame.finish_with_checksum(self.salt)],
-            self.free_range.start,
-        ) {
+        match file.write_all_at(&[frame.bytes(), &trailer], start) {
             Err(error) if is_no_space(&error) => return Ok(false),
             written => written?,
         }
@@ -159,7 +158,7 @@ impl WalFile {
     }
 
     /// Syncs the segments that have writes in this file, then empties it and grows it to `bytes`. If the disk is full, the file is
-    /// deleted and stays unused until the next start.
+    /// cut back to its header and stays unused until the next start.
     pub fn checkpoint(&mut self, io: &Io, bytes: u64, salt: u64) -> io::Result<()> {
         let disk = io.disk.as_ref();
         let segments = self
@@ -181,9 +180,10 @@ impl WalFile {
         match self.reset(io, bytes, salt) {
             Err(error) if is_no_space(&error) => {
                 tracing::warn!(%error, "no disk space for the write-ahead log");
-                (self.file, self.needs_checkpoint) = (None, true);
-                disk::remove_if_there(disk, &self.path)?;
-                disk.sync_dir(disk::parent(&self.path)?)?;
+                self.needs_checkpoint = true;
+                if let Some(file) = self.file.take() {
+                    drop_frames(file.as_ref())?;
+                }
             }
             reset => reset?,
         }
@@ -194,22 +194,49 @@ impl WalFile {
     fn reset(&mut self, io: &Io, bytes: u64, salt: u64) -> io::Result<()> {
         let file = match &self.file {
             Some(file) => file,
-            None => {
-                let file = io.disk.open(&self.path, OpenMode::Truncate)?;
-                disk::extend_with_zeros(file.as_ref(), bytes)?;
-                io.disk.sync_dir(disk::parent(&self.path)?)?;
-                self.file.insert(file)
-            }
+            None => self.file.insert(open_or_create(&*io.disk, &self.path)?),
         };
-        file.write_all_at(&[&MAGIC, &salt.to_le_bytes()], 0)?;
-        file.sync_data()?;
         let bytes = grow(file.as_ref(), bytes)?;
+        if bytes < MIN_FILE_BYTES {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        header::write(file.as_ref(), salt, bytes)?;
         self.forget_overwritten();
         self.old_places.append(&mut self.places);
         self.saved_bytes = 0;
         (self.salt, self.free_range, self.needs_checkpoint) = (salt, FIRST_FRAME_POS..bytes, false);
         Ok(())
     }
+
+    /// Makes sure that the file exists and has a header.
+    pub fn create(&self, disk: &dyn Disk) -> io::Result<()> {
+        match self.file {
+            Some(_) => Ok(()),
+            None => leave_empty(disk, &self.path),
+        }
+    }
+}
+
+fn open_or_create(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+    let file = match disk.is_file(path)? {
+        true => disk.open(path, OpenMode::Write)?,
+        false => disk.open(path, OpenMode::Truncate)?,
+    };
+    disk.sync_dir(disk::parent(path)?)?;
+    Ok(file)
+}
+
+/// Needs no disk space.
+fn drop_frames(file: &dyn DiskFile) -> io::Result<()> {
+    file.set_len(HEADER_BYTES.min(file.len()?))?;
+    file.sync_all()
+}
+
+/// Leaves a file with only a header at `path`. An intact file stays intact at every step.
+pub(super) fn leave_empty(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+    let file = open_or_create(disk, path)?;
+    drop_frames(file.as_ref())?;
+    header::write(file.as_ref(), 0, HEADER_BYTES)
 }
 
 /// Extends the file to at least `bytes`, unless the disk is too full for that. Returns its length.
@@ -233,8 +260,8 @@ mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
 
     use super::*;
+    use crate::disk::SimDisk;
     use crate::disk::sim::Call;
-    use crate::disk::{Disk, SimDisk};
 
     #[test]
     fn a_file_that_finds_the_disk_full_midway_keeps_its_length() {

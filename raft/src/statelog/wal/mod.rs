@@ -6,7 +6,9 @@
 //!
 //! Invariant: **every write in the WAL may be repeated at any time.** Whoever truncates or recreates a segment calls
 //! [`Wal::checkpoint_group`] first. Since no record cancels another, a damaged WAL can lose writes but never bring back truncated ones. The
-//! replay reports damage before the last frame, and recovery detects any loss below the synced offset.
+//! replay reports damage, and recovery detects any loss below the synced offset.
+//!
+//! From logical version 8 both files always exist, so a missing one is damage, and each frame has a trailer.
 //!
 //! A checkpoint costs a sync for each segment, however little that has got. So the files may grow with the Raft groups that they
 //! cover, which keeps the syncs per byte low.
@@ -17,7 +19,10 @@
 
 mod file;
 mod frame;
+mod header;
 pub(crate) mod replay;
+mod scan;
+mod trailer;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -107,7 +112,7 @@ struct SyncQueue {
     job_running: bool,
     unshared_syncs_until_bypass: u32,
     current_file: usize,
-    /// `None` while compression is off.
+    /// `None` before logical version 8.
     frames_until_attempt: Option<u32>,
 }
 
@@ -136,7 +141,15 @@ impl Wal {
         }
     }
 
-    pub(super) fn enable_compression(&self) {
+    /// Creates the files that are not in use, without frames. Blocks.
+    pub(super) fn create_files(&self) -> io::Result<()> {
+        let disk = self.io.disk.as_ref();
+        let create = |file: &Mutex<WalFile>| file.lock().create(disk);
+        self.files.iter().try_for_each(create)
+    }
+
+    /// Starts to compress frames, and to give them trailers.
+    pub(super) fn enable_version_8(&self) {
         self.queue.lock().frames_until_attempt.get_or_insert(0);
     }
 
@@ -195,7 +208,7 @@ impl Wal {
 
     fn erase_pending(&self) {
         let groups = std::mem::take(&mut *self.to_erase.lock());
-        // A failure is reported to `Io::fatal`, and the next start deletes the files.
+        // A failure is reported to `Io::fatal`, and the next start empties the files.
         if groups
             .iter()
             .all(|group| self.checkpoint_group(*group).is_ok())
@@ -241,7 +254,7 @@ impl Wal {
             }
             let served = writes.len();
             if served > 0 {
-                self.compress(&mut frame);
+                self.apply_version_8(&mut frame);
                 let outcome = self.append(&mut frame, &writes);
                 writes.into_iter().for_each(|write| (write.done)(outcome));
             }
@@ -257,8 +270,9 @@ impl Wal {
         }
     }
 
-    fn compress(&self, frame: &mut Frame) {
+    fn apply_version_8(&self, frame: &mut Frame) {
         let waiting = self.queue.lock().frames_until_attempt;
+        frame.has_trailer = waiting.is_some();
         let next = match waiting.filter(|_| frame.is_compressible()) {
             None => return,
             Some(0) if frame.compress() => return,

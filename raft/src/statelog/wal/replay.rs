@@ -1,17 +1,21 @@
 //! Replays the write-ahead log into the segments at start-up.
 //!
-//! A damaged frame may have held any replica's last acknowledged batches, which nothing else records. So the replicas become suspect.
+//! A damaged frame or a missing file may have held any replica's last acknowledged batches, which nothing else records. So the replicas become suspect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-use super::{FILE_NAMES, frame, sync_together};
+use super::file::leave_empty;
+use super::header::Condition;
+use super::scan::Scan;
+use super::{FILE_NAMES, sync_together};
 use crate::datadir::quarantine::Quarantine;
 use crate::datadir::suspect;
 use crate::disk::{self, Disk, DiskFile, Io, OpenMode};
 use crate::statelog::NodeState;
+use crate::statelog::history::{HistoryMarks, WAL_OF_VERSION_8};
 
 /// The log is read once for each so many segments, which bounds the open files and needs no memory for its contents.
 const SEGMENTS_PER_PASS: usize = 128;
@@ -21,14 +25,26 @@ const PAGE_BYTES: u64 = 4096;
 struct Log<'a> {
     disk: &'a dyn Disk,
     data: &'a Path,
-    files: Vec<(&'static str, Arc<dyn DiskFile>)>,
+    files: Vec<(Arc<dyn DiskFile>, Scan)>,
+    /// The files that have writes in the log and still exist, by path within the data directory.
+    segments: Vec<String>,
+    conditions: Conditions,
 }
 
-struct Survey {
-    /// The files that have writes in the log and still exist, with the number of those writes.
-    segments: Vec<(String, u64)>,
-    /// The names of the log's damaged files.
-    damaged: Vec<&'static str>,
+/// The condition of each of the log's files, by name.
+#[derive(Default)]
+pub(crate) struct Conditions(Vec<(&'static str, Condition)>);
+
+impl Conditions {
+    /// The names of the files that may have lost frames, given the state log's marks.
+    pub fn damaged(&self, marks: &HistoryMarks) -> Vec<&'static str> {
+        let damaged = self.0.iter().filter(|(_, condition)| match condition {
+            Condition::Intact => false,
+            Condition::Unproven => marks.contains(&WAL_OF_VERSION_8),
+            Condition::Damaged => true,
+        });
+        damaged.map(|(name, _)| *name).collect()
+    }
 }
 
 /// What a replay would find.
@@ -36,83 +52,67 @@ struct Survey {
 pub(crate) struct Preview {
     /// The files that it would change.
     pub incomplete: Vec<PathBuf>,
-    /// The names of the log's damaged files.
-    pub damaged: Vec<&'static str>,
+    pub conditions: Conditions,
 }
 
 /// By path within the data directory.
 type Segments<'a> = BTreeMap<&'a str, Arc<dyn DiskFile>>;
 
 impl<'a> Log<'a> {
-    /// `dir` is the state log's directory.
-    fn open(disk: &'a dyn Disk, dir: &'a Path) -> io::Result<Self> {
-        let mut files = Vec::new();
+    /// Reads the log once. `dir` is the state log's directory.
+    fn survey(disk: &'a dyn Disk, dir: &'a Path) -> io::Result<Self> {
+        let (mut files, mut conditions, mut paths) = (Vec::new(), Vec::new(), BTreeSet::new());
         for name in FILE_NAMES {
-            let path = dir.join(name);
-            if disk.is_file(&path)? {
-                files.push((name, disk.open(&path, OpenMode::Read)?));
+            if !disk.is_file(&dir.join(name))? {
+                conditions.push((name, Condition::Unproven));
+                continue;
             }
+            let file = disk.open(&dir.join(name), OpenMode::Read)?;
+            let scan = Scan::of(file.as_ref(), |path, _, _| {
+                if !paths.contains(path) {
+                    paths.insert(path.to_owned());
+                }
+                Ok(())
+            })?;
+            conditions.push((name, scan.condition));
+            files.push((file, scan));
         }
         let data = disk::parent(dir)?;
-        Ok(Self { disk, data, files })
-    }
-
-    /// Returns the names of the damaged files.
-    fn for_each_write(
-        &self,
-        mut each: impl FnMut(&str, u64, &[u8]) -> io::Result<()>,
-    ) -> io::Result<Vec<&'static str>> {
-        let mut damaged = Vec::new();
-        for (name, file) in &self.files {
-            if frame::for_each_write(file.as_ref(), &mut each)? {
-                damaged.push(*name);
-            }
-        }
-        Ok(damaged)
-    }
-
-    fn survey(&self) -> io::Result<Survey> {
-        let mut counts = BTreeMap::<String, u64>::new();
-        let damaged = self.for_each_write(|path, _, _| {
-            match counts.get_mut(path) {
-                Some(count) => *count += 1,
-                None => _ = counts.insert(path.to_owned(), 1),
-            }
-            Ok(())
-        })?;
-        counts.retain(|path, _| {
+        paths.retain(|path| {
             let mut parts = Path::new(path).components();
             // If the check fails, keep the path: opening it will report the error.
             parts.all(|part| matches!(part, Component::Normal(_)))
-                && self.disk.is_file(&self.data.join(path)).unwrap_or(true)
+                && disk.is_file(&data.join(path)).unwrap_or(true)
         });
-        let segments = counts.into_iter().collect();
-        Ok(Survey { segments, damaged })
+        Ok(Self {
+            disk,
+            data,
+            files,
+            segments: paths.into_iter().collect(),
+            conditions: Conditions(conditions),
+        })
     }
 
     /// Calls `each` for the writes to these segments, and returns their files.
     fn pass<'s>(
         &self,
-        segments: &'s [(String, u64)],
+        segments: &'s [String],
         mode: OpenMode,
         mut each: impl FnMut(&'s str, &dyn DiskFile, u64, &[u8]) -> io::Result<()>,
     ) -> io::Result<Segments<'s>> {
         let mut files = Segments::new();
-        for (path, _) in segments {
+        for path in segments {
             files.insert(path, self.disk.open(&self.data.join(path), mode)?);
         }
-        let mut writes = 0;
-        self.for_each_write(|path, pos, bytes| {
-            let Some((path, file)) = files.get_key_value(path) else {
-                return Ok(());
-            };
-            writes += 1;
-            each(path, file.as_ref(), pos, bytes)
-        })?;
-        match writes == segments.iter().map(|(_, count)| count).sum::<u64>() {
-            true => Ok(files),
-            false => Err(io::Error::other("two reads of the write-ahead log differ")),
+        for (log, scan) in &self.files {
+            scan.repeat(log.as_ref(), |path, pos, bytes| {
+                match files.get_key_value(path) {
+                    Some((path, file)) => each(path, file.as_ref(), pos, bytes),
+                    None => Ok(()),
+                }
+            })?;
         }
+        Ok(files)
     }
 }
 
@@ -156,9 +156,14 @@ impl PartialPage {
     }
 }
 
-/// Repeats the writes in their segments and syncs those, then deletes the WAL files. Blocks.
-pub(in crate::statelog) fn replay(io: &Io, dir: &Path, state: &NodeState) -> io::Result<()> {
-    replay_and_delete(io, dir, state).map_err(|error| {
+/// Repeats the writes in their segments and syncs those, then empties the WAL. Blocks.
+pub(in crate::statelog) fn replay(
+    io: &Io,
+    dir: &Path,
+    state: &NodeState,
+    marks: &HistoryMarks,
+) -> io::Result<()> {
+    replay_and_empty(io, dir, state, marks).map_err(|error| {
         let reason = format!(
             "the replay of the write-ahead log failed, and the next start repeats it: {error}"
         );
@@ -166,15 +171,19 @@ pub(in crate::statelog) fn replay(io: &Io, dir: &Path, state: &NodeState) -> io:
     })
 }
 
-fn replay_and_delete(io: &Io, dir: &Path, state: &NodeState) -> io::Result<()> {
+fn replay_and_empty(
+    io: &Io,
+    dir: &Path,
+    state: &NodeState,
+    marks: &HistoryMarks,
+) -> io::Result<()> {
     let disk = io.disk.as_ref();
-    let log = Log::open(disk, dir)?;
-    let Survey { segments, damaged } = log.survey()?;
+    let log = Log::survey(disk, dir)?;
     let write = |file: &dyn DiskFile, bytes: &[u8], pos| {
         io.space
             .with_reserve(disk, || file.write_all_at(&[bytes], pos))
     };
-    for some in segments.chunks(SEGMENTS_PER_PASS) {
+    for some in log.segments.chunks(SEGMENTS_PER_PASS) {
         let mut ends = BTreeMap::<&str, PartialPage>::new();
         // Write even if the file seems to have these bytes: after a failed sync, the page cache may hold data that the disk
         // lacks.
@@ -187,25 +196,43 @@ fn replay_and_delete(io: &Io, dir: &Path, state: &NodeState) -> io::Result<()> {
         }
         sync_together(files.into_values().map(Ok))?;
     }
-    let Log { data, files, .. } = log;
+    let Log {
+        data,
+        files,
+        segments,
+        conditions,
+        ..
+    } = log;
     drop(files);
     if !segments.is_empty() {
         tracing::info!(segments = segments.len(), "replayed the write-ahead log");
     }
     let groups = dependent_groups(state);
-    for name in damaged.into_iter().filter(|_| !groups.is_empty()) {
-        let failed = format!("{name} of the write-ahead log was damaged");
-        let aside = io.space.with_reserve(disk, || {
-            suspect::add(disk, data, &failed, &groups)?;
-            Quarantine::new(disk, data, io.clock.now_micros())
-                .set_aside(&dir.join(name), &format!("state-{name}"))
-        })?;
-        tracing::warn!(aside = %aside.display(), "the write-ahead log is damaged; only its intact frames were replayed");
+    if !groups.is_empty() {
+        for name in conditions.damaged(marks) {
+            let (path, failed) = (
+                dir.join(name),
+                format!("{name} of the write-ahead log was damaged"),
+            );
+            let add = || suspect::add(disk, data, &failed, &groups);
+            io.space.with_reserve(disk, add)?;
+            if !disk.is_file(&path)? {
+                tracing::warn!(path = %path.display(), "a file of the write-ahead log is missing");
+                continue;
+            }
+            let aside = io.space.with_reserve(disk, || {
+                Quarantine::new(disk, data, io.clock.now_micros())
+                    .set_aside(&path, &format!("state-{name}"))
+            })?;
+            tracing::warn!(aside = %aside.display(), "the write-ahead log is damaged; only its intact frames were replayed");
+        }
     }
     for path in FILE_NAMES.map(|name| dir.join(name)) {
-        // Empty the file durably first. A power loss could undo the unsynced removal, and old writes would be replayed after a
-        // truncation.
-        if disk.is_file(&path)? {
+        if marks.contains(&WAL_OF_VERSION_8) {
+            io.space.with_reserve(disk, || leave_empty(disk, &path))?;
+        } else if disk.is_file(&path)? {
+            // Empty the file durably first. A power loss could undo the unsynced removal, and old writes would be replayed after a
+            // truncation.
             disk.open(&path, OpenMode::Truncate)?.sync_all()?;
             disk.remove_file(&path)?;
         }
@@ -221,9 +248,8 @@ pub(crate) fn dependent_groups(state: &NodeState) -> Vec<u64> {
 
 /// Writes nothing.
 pub(crate) fn preview(disk: &dyn Disk, dir: &Path) -> io::Result<Preview> {
-    let (log, mut incomplete) = (Log::open(disk, dir)?, BTreeSet::new());
-    let Survey { segments, damaged } = log.survey()?;
-    for some in segments.chunks(SEGMENTS_PER_PASS) {
+    let (log, mut incomplete) = (Log::survey(disk, dir)?, BTreeSet::new());
+    for some in log.segments.chunks(SEGMENTS_PER_PASS) {
         log.pass(some, OpenMode::Read, |path, file, pos, bytes| {
             if !file
                 .read_to_vec(bytes.len(), pos)
@@ -237,7 +263,7 @@ pub(crate) fn preview(disk: &dyn Disk, dir: &Path) -> io::Result<Preview> {
     let incomplete = incomplete.iter().map(|path| log.data.join(path)).collect();
     Ok(Preview {
         incomplete,
-        damaged,
+        conditions: log.conditions,
     })
 }
 

@@ -1,21 +1,20 @@
 //! Journals that share syncs through the write-ahead log.
 
+mod damage;
+mod format;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
-use imprint_proto::envelope;
 use imprint_raft::disk::sim::{Call, Loss};
-use imprint_raft::disk::{Disk, Offload, SimDisk, Space, replace_file};
+use imprint_raft::disk::{Disk, Offload, SimDisk, Space};
 use imprint_raft::journal::{
     Journal, JournalConfig, NewEntry, OpenError, StateLog, StoredEntry, group_dir,
 };
-use imprint_raft::offline::check::{self, Options, Verdict};
 use imprint_raft::seams::Entropy;
-use imprint_raft::statelog::record::StateRecord;
 
 use crate::journal_support::{
     ManualOffload, admit_for, append, at, batch_for, blank, data, io_on, read_all, small,
@@ -220,6 +219,10 @@ fn after_power_loss(disk: &SimDisk) -> Node {
     node.flush_marks();
     disk.crash(0, Loss::DropAll);
     node
+}
+
+fn has_suspects(disk: &SimDisk) -> bool {
+    disk.files().contains(&data().join("suspect"))
 }
 
 #[test]
@@ -442,7 +445,7 @@ fn without_disk_space_for_the_log_segments_are_synced() {
     node.produce(1, 3).unwrap();
     fail(&disk, Call::Write, "wal", io::ErrorKind::StorageFull);
     node.produce(1, 3).unwrap();
-    assert!(files(&disk, "wal").is_empty());
+    assert!(wal_lengths(&disk).iter().all(|len| *len < 4096));
     node.assert_survives(&disk);
 }
 
@@ -470,236 +473,4 @@ fn a_clean_stop_leaves_complete_segments() {
     for path in files(&disk, "seg") {
         assert!(disk.durable_contents(&path).unwrap() == disk.contents(&path).unwrap());
     }
-}
-
-fn check_offline(disk: &SimDisk) -> check::Report {
-    let options = Options {
-        quick: false,
-        formation: &|_| Ok(String::new()),
-        meta: &|_| None,
-        progress: &|_| {},
-    };
-    check::check(disk, &check::locate(disk, &data()).unwrap(), &options).unwrap()
-}
-
-fn has_suspects(disk: &SimDisk) -> bool {
-    disk.files().contains(&data().join("suspect"))
-}
-
-/// The path of the file in use, and the positions of its frames.
-fn frames(disk: &SimDisk) -> (PathBuf, Vec<usize>) {
-    let of_file = |path: PathBuf| {
-        let bytes = disk.contents(&path).unwrap();
-        let length = |pos: usize| (&bytes[pos + 8..]).get_u32_le() as usize & !(1 << 31);
-        let all = std::iter::successors(Some(4096), |pos| Some(pos + 12 + length(*pos)));
-        (path, Vec::from_iter(all.take_while(|pos| length(*pos) > 0)))
-    };
-    let all = files(disk, "wal").into_iter().map(of_file);
-    all.max_by_key(|(_, frames)| frames.len()).unwrap()
-}
-
-#[test]
-fn damage_before_the_last_frame_is_reported_and_the_other_frames_are_replayed() {
-    type Damage = fn(&mut [u8], usize);
-    let damages: [Damage; 4] = [
-        |bytes, frame| bytes[frame + 30] ^= 1,
-        |bytes, frame| bytes[frame + 9] ^= 64,
-        |bytes, frame| bytes[frame..frame + 100].fill(0),
-        |bytes, _| bytes[2] ^= 1,
-    ];
-    for (damage, is_compressed) in damages.iter().flat_map(|one| [(one, false), (one, true)]) {
-        let disk = SimDisk::new();
-        let mut node = Node::sharing(&disk, ROOMY);
-        match is_compressed {
-            true => node.produce_compressed(3).unwrap(),
-            false => node.produce(1, 3).unwrap(),
-        }
-        let written = files(&disk, "seg").into_iter();
-        let written = Vec::from_iter(written.map(|path| (disk.contents(&path).unwrap(), path)));
-        disk.crash(0, Loss::DropAll);
-        let (path, frames) = frames(&disk);
-        let frame = frames[frames.len() - 2];
-        disk.rewrite(&path, |bytes| damage(bytes, frame)).unwrap();
-
-        let items = check_offline(&disk).items;
-        let item = items.iter().find(|item| item.path == path).unwrap();
-        assert_eq!(item.verdict, Verdict::Damaged);
-        StateLog::open(crate::journal_support::sim_io(&disk), &data().join("state")).unwrap();
-        disk.crash(0, Loss::DropAll);
-        assert!(has_suspects(&disk));
-        let mut kept = files(&disk, "wal");
-        kept.retain(|path| disk.file_len(path).unwrap() > 0);
-        assert!(kept.len() == 1 && kept[0].starts_with(data().join("quarantine")));
-        for (bytes, path) in written {
-            let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
-            let replayed = disk.contents(&path).unwrap();
-            assert_eq!(
-                replayed[end - 40..end],
-                bytes[end - 40..end],
-                "the last batch"
-            );
-        }
-    }
-}
-
-#[test]
-fn damage_after_a_clean_stop_makes_no_replica_suspect() {
-    let disk = SimDisk::new();
-    let mut node = Node::sharing(&disk, ROOMY);
-    node.produce(1, 3).unwrap();
-    for journal in &node.journals {
-        node.wait(journal.close()).unwrap();
-    }
-    let (path, frames) = frames(&disk);
-    disk.rot(&path, frames[1] as u64).unwrap();
-    assert!(
-        check_offline(&disk)
-            .items
-            .iter()
-            .all(|item| item.path != path)
-    );
-    node.assert_survives(&disk);
-    assert!(!has_suspects(&disk));
-}
-
-#[test]
-fn the_offline_check_expects_the_replay() {
-    let disk = SimDisk::new();
-    after_power_loss(&disk);
-    let report = check_offline(&disk);
-    let of_groups = report.items.iter().filter(|item| item.group.is_some());
-    let verdicts: Vec<_> = of_groups.map(|item| item.verdict).collect();
-    assert_eq!(verdicts, [Verdict::Mends; GROUPS as usize]);
-    assert!(
-        !report
-            .items
-            .iter()
-            .any(|item| has_extension(&item.path, "wal"))
-    );
-}
-
-/// The bytes of the log's files that are not zero.
-fn used_bytes(disk: &SimDisk) -> usize {
-    let paths = files(disk, "wal");
-    let contents = paths.iter().flat_map(|path| disk.contents(path).unwrap());
-    contents.filter(|byte| *byte != 0).count()
-}
-
-#[test]
-fn compressed_frames_are_smaller_and_an_erasure_zeroes_them() {
-    let disk = SimDisk::new();
-    let mut node = Node::sharing(&disk, ROOMY);
-    let before = used_bytes(&disk);
-    node.produce_compressed(10).unwrap();
-    let payloads = 10 * GROUPS as usize * 1200;
-    assert!((before + 1000..before + payloads / 4).contains(&used_bytes(&disk)));
-    let deleted = node.journals.pop().unwrap();
-    node.acknowledged.pop();
-    node.wait(deleted.drop_group()).unwrap();
-    assert!(used_bytes(&disk) < before + 200, "{}", used_bytes(&disk));
-    node.assert_survives(&disk);
-}
-
-/// Earlier releases know no record of kind 18, and so refuse to open the state log.
-#[test]
-fn the_state_log_records_compression_first_and_keeps_that() {
-    let disk = SimDisk::new();
-    let path = data().join("state/a.log");
-    let marks = || {
-        let (log, mut count) = (Bytes::from(disk.contents(&path).unwrap()), 0);
-        let mut rest = &log[..];
-        while let Some(mut header) = rest.strip_prefix(b"IMsl") {
-            let (payload, after) = rest[12..].split_at(header.get_u32_le() as usize);
-            let record: StateRecord = envelope::decode(log.slice_ref(payload)).unwrap();
-            (count, rest) = (count + u32::from(record.kind == 18), after);
-        }
-        count
-    };
-    let mut node = Node::sharing(&disk, ROOMY);
-    assert_eq!(marks(), 0);
-    node.produce_compressed(1).unwrap();
-    disk.crash(0, Loss::DropAll);
-    assert_eq!(marks(), 1);
-
-    let node = Node::open(&disk).unwrap();
-    node.state.compress_shared_syncs();
-    // A missing copy forces a compaction.
-    disk.remove_file(&path).unwrap();
-    node.state.keep_names();
-    node.jobs.run_all();
-    assert_eq!(marks(), 1);
-}
-
-#[test]
-fn compression_puts_off_no_checkpoint() {
-    let disk = SimDisk::new();
-    let mut node = Node::sharing(&disk, ROOMY);
-    let salts = || {
-        let paths = files(&disk, "wal");
-        Vec::from_iter(
-            paths
-                .iter()
-                .map(|path| disk.contents(path).unwrap()[8..16].to_vec()),
-        )
-    };
-    node.produce_compressed(1).unwrap();
-    let before = salts();
-    node.produce_compressed(30).unwrap();
-    assert_ne!(salts(), before);
-}
-
-#[test]
-fn a_power_loss_at_any_change_keeps_every_compressed_batch() {
-    for change in 0.. {
-        let disk = SimDisk::new();
-        let mut node = Node::sharing(&disk, 4 * TIGHT);
-        disk.power_off_at(disk.changes() + change / 3);
-        let finished = node.produce_compressed(10);
-        disk.crash(
-            change,
-            [Loss::DropAll, Loss::Tear, Loss::KeepSome][change as usize % 3],
-        );
-        let found = Node::open(&disk).unwrap().acknowledged;
-        for (found, acknowledged) in found.iter().zip(&node.acknowledged) {
-            assert!(found.starts_with(acknowledged), "change {change}");
-        }
-        if finished.is_some() {
-            break;
-        }
-    }
-}
-
-#[test]
-fn a_log_of_logical_version_3_is_replayed() {
-    assert_replayed("wal-v3", after_power_loss);
-}
-
-#[test]
-fn a_log_of_logical_version_8_is_replayed() {
-    assert_replayed("wal-v8", |disk| {
-        let mut node = Node::sharing(disk, 64 << 10);
-        node.produce_compressed(3).unwrap();
-        node.flush_marks();
-        disk.crash(0, Loss::DropAll);
-        node
-    });
-}
-
-/// `UPDATE_CORPUS=1` writes the fixture if it is missing.
-fn assert_replayed(fixture: &str, write: impl Fn(&SimDisk) -> Node) {
-    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
-    let fixture = fixtures.join(fixture);
-    let is_new = std::env::var_os("UPDATE_CORPUS").is_some() && !fixture.exists();
-    let (today, stored) = (SimDisk::new(), SimDisk::new());
-    let expected = write(&today).acknowledged;
-    for path in today.files() {
-        let file = fixture.join(path.strip_prefix(data()).unwrap());
-        if is_new {
-            std::fs::create_dir_all(file.parent().unwrap()).unwrap();
-            std::fs::write(&file, today.contents(&path).unwrap()).unwrap();
-        }
-        stored.create_dir_all(path.parent().unwrap()).unwrap();
-        replace_file(&stored, &path, &[&std::fs::read(file).unwrap()]).unwrap();
-    }
-    assert_eq!(Node::open(&stored).unwrap().acknowledged, expected);
 }

@@ -125,7 +125,10 @@ async fn long_every_topic_config_is_checked_as_in_kafka_and_mirror_maker_can_syn
     let brokers = Brokers::start();
     let (imprint, _node) = System::imprint(1).await;
     let kafka = System::kafka(&brokers).await;
-    let (kafka, imprint) = (&mut Side::new(&kafka, 0, 0), &mut Side::new(&imprint, 0, 0));
+    let (kafka, imprint) = (
+        &mut Side::new(&kafka, "seed", 0, 0),
+        &mut Side::new(&imprint, "seed", 0, 0),
+    );
     let topic = &kafka.create_topic("t", 1, 1, &[]).await;
     imprint.create_topic("t", 1, 1, &[]).await;
 

@@ -128,6 +128,16 @@ impl Verdicts {
         unlisted.is_empty()
     }
 
+    pub fn print_unlisted(&self, heading: &str) {
+        for (line, (places, request)) in &self.unlisted {
+            let (seed, step) = places[0];
+            let count = places.len();
+            println!(
+                "{heading} {line}\n    {count} times, first in step {step} of seed {seed}: {request}"
+            );
+        }
+    }
+
     pub fn assert_clean(&self) {
         for (pattern, count) in &self.matched {
             println!("{count:6} {pattern}");
@@ -136,13 +146,7 @@ impl Verdicts {
             "{} seeds, {} responses compared; {} seeds ended at a diverging difference",
             self.seeds, self.steps, self.diverged
         );
-        for (line, (places, request)) in &self.unlisted {
-            let (seed, step) = places[0];
-            let count = places.len();
-            println!(
-                "UNLISTED {line}\n    {count} times, first in step {step} of seed {seed}: {request}"
-            );
-        }
+        self.print_unlisted("UNLISTED");
         assert!(self.steps > 0, "nothing was compared");
         assert!(
             self.unlisted.is_empty(),

@@ -4,6 +4,9 @@
 //! records its responses. Every field in which the two recordings differ must match a pattern in `differences.toml`, from which
 //! the manual's list is generated.
 //!
+//! Kafka has races of its own. For example, it answers a ShareFetch before it frees the partition, which the next one then skips. So
+//! after an unlisted difference Kafka runs the seed once more, and that recording counts. Imprint never gets a second run.
+//!
 //! `ORACLE_SEEDS=17..18` selects seeds, and `ORACLE_SCENARIO=Groups` those of one scenario among them. `ORACLE_TRANSCRIPTS=DIR`
 //! keeps both recordings of each seed that fails.
 
@@ -90,8 +93,8 @@ impl Scenario {
 }
 
 /// The steps, and whether the scenario came to its end.
-async fn record(system: &System, seed: u64, worker: usize) -> (Vec<Step>, bool) {
-    let mut side = Side::new(system, seed, worker);
+async fn record(system: &System, label: &str, seed: u64, worker: usize) -> (Vec<Step>, bool) {
+    let mut side = Side::new(system, label, seed, worker);
     let run = AssertUnwindSafe(Scenario::of(seed).run(&mut side));
     let finished = run.catch_unwind().await.is_ok();
     (side.steps, finished)
@@ -134,9 +137,16 @@ async fn compare(seeds: Range<u64>, limit: Duration) -> Verdicts {
                 Scenario::LeaderChanges | Scenario::Operating => &pair,
                 _ => &single,
             };
-            let ((expected, kafka_finished), (actual, finished)) =
-                tokio::join!(record(&kafka, seed, worker), record(imprint, seed, worker));
-            let (table, mut verdicts) = (Table::load(), verdicts.borrow_mut());
+            let ((mut expected, mut kafka_finished), (actual, finished)) = tokio::join!(
+                record(&kafka, "seed", seed, worker),
+                record(imprint, "seed", seed, worker)
+            );
+            let (table, mut first) = (Table::load(), Verdicts::default());
+            if !first.judge(&table, seed, &expected, &actual, kafka_finished && finished) {
+                first.print_unlisted("ASKING KAFKA AGAIN");
+                (expected, kafka_finished) = record(&kafka, "redo", seed, worker).await;
+            }
+            let mut verdicts = verdicts.borrow_mut();
             if !verdicts.judge(&table, seed, &expected, &actual, kafka_finished && finished) {
                 keep_transcript(seed, "kafka", &expected);
                 keep_transcript(seed, "imprint", &actual);

@@ -65,13 +65,14 @@ pub struct Side<'a> {
 }
 
 impl<'a> Side<'a> {
-    pub fn new(system: &'a System, seed: u64, worker: usize) -> Self {
+    /// The run's names begin with `label` and the seed.
+    pub fn new(system: &'a System, label: &str, seed: u64, worker: usize) -> Self {
         Self {
             system,
             worker,
             node: 1,
             user: ROOT.into(),
-            aliases: Aliases::new(format!("seed{seed}-")),
+            aliases: Aliases::new(format!("{label}{seed}-")),
             steps: Vec::new(),
             topics: Vec::new(),
             topic_ids: BTreeMap::new(),

@@ -11,7 +11,7 @@
 //!   wins. They keep reporting themselves as suspect until they have caught up, so that each of them reaches the same
 //!   conclusion. A replica on a replaced volume counts towards that majority, but still does not vote.
 //!
-//! One of two replicas votes throughout, since the other has every committed entry.
+//! One of two voters votes and campaigns without either condition. The other has every committed entry, and takes part in every election.
 //!
 //! A replica whose log was reset to the leader's start offset is suspect too, until it reaches the leader's log end at
 //! that time and has caught up with a leader. It has surely dropped entries, so among a suspect majority it only votes, and
@@ -249,8 +249,8 @@ impl Groups {
         }
     }
 
-    /// Trusts the suspect replicas that have caught up, and lets one vote again if most of its voters are suspect. Called
-    /// periodically.
+    /// Trusts the suspect replicas that have caught up, and lets one vote again if it is one of two voters, or most of
+    /// its voters are suspect. Called periodically.
     pub(crate) async fn review_suspect_replicas(&self) {
         for group in self.select(|group| self.suspect_replicas.is_suspect(group.id)) {
             let Some(tail) = self.suspect_replicas.recovery_target(group.id) else {
@@ -259,11 +259,15 @@ impl Groups {
             if group.has_recovered(tail) {
                 self.clear_suspect(&group).await;
             } else if !tail.may_vote || group.is_ineligible(IneligibleReason::AwaitsWholeLog) {
-                let (are_most, are_all) = self.suspect_voters(&group).await;
+                let is_one_of_two = group.is_one_of_two_voters(tail);
+                let (are_most, are_all) = match is_one_of_two {
+                    true => (true, true),
+                    false => self.suspect_voters(&group).await,
+                };
                 if !are_most {
                     continue;
                 }
-                if !tail.may_vote {
+                if !tail.may_vote && !is_one_of_two {
                     tracing::warn!(
                         group = group.id,
                         "most replicas are suspect: the longest log may lead"
@@ -326,6 +330,13 @@ impl Groups {
 }
 
 impl Group {
+    /// The state log keeps every membership that this replica has acknowledged. Only a reset drops some, and the controller's record
+    /// must then agree.
+    fn is_one_of_two_voters(&self, tail: RecoveryTarget) -> bool {
+        self.with_metrics(|m| m.membership_config.membership().voter_ids().count() == 2)
+            && (!tail.is_of_reset() || self.assignments.other_nodes(self.id).len() == 1)
+    }
+
     /// Whether this replica has recovered: it has applied and synced either its log up to `tail` or an entry of a later term.
     /// If `tail` is unknown, it must lead or have caught up with a leader.
     fn has_recovered(&self, tail: RecoveryTarget) -> bool {

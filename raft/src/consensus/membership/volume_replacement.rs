@@ -482,10 +482,11 @@ impl Group {
         }
     }
 
-    /// Whether this replica must refuse votes. One that may lack entries still votes if it has exactly one peer, which has every
+    /// Whether this replica must refuse votes. On a replaced volume it still votes if it has exactly one peer, which has every
     /// committed entry and cannot be elected otherwise.
     pub(crate) fn must_refuse_votes(&self) -> bool {
-        (self.is_ineligible(IneligibleReason::MayHaveLostEntries) || self.is_renewing())
-            && self.assignments.other_nodes(self.id).len() != 1
+        self.is_ineligible(IneligibleReason::MayHaveLostEntries)
+            || (self.is_ineligible(IneligibleReason::ReplacedVolume)
+                && self.assignments.other_nodes(self.id).len() != 1)
     }
 }

@@ -305,31 +305,42 @@ async fn a_marker_that_cannot_be_read_makes_every_group_suspect() {
 
 /// The write-ahead log's replay leaves this mark.
 #[tokio::test(start_paused = true)]
-async fn a_replica_with_an_unknown_log_end_votes_only_if_it_is_one_of_two() {
-    for count in [2, 3] {
+async fn a_replica_with_an_unknown_log_end_takes_part_in_elections_only_as_one_of_two() {
+    for (count, is_ahead) in [(2, false), (2, true), (3, false), (3, true)] {
         let (disks, config) = (disks(), GroupsConfig::default());
         let mut cluster =
             TestCluster::start_on(count, config.clone(), |id| io_on(&disks[&id])).await;
         let mut replicas = cluster.open_group(GROUP).await;
         write(&replicas, b"before").await;
-        for id in 1..=count {
-            cluster.stop(id).await;
+        let mut ids = Vec::from_iter(1..=count);
+        ids.sort_by_key(|id| !replicas[id].is_leader());
+        let suspect = ids[0];
+        for id in &ids[1..] {
+            cluster.stop(*id).await;
         }
-        crate::datadir::suspect::add(&disks[&1], &cluster.path_of(1), "a test says so", &[GROUP])
-            .unwrap();
-        for id in 1..=count {
+        if is_ahead {
+            let alone = replicas[&suspect].propose(batch(GROUP, b"only here"), None, deadline());
+            assert!(alone.await.is_err());
+            assert_eq!(replicas[&suspect].journal().next_offset(), 2);
+        }
+        cluster.stop(suspect).await;
+        let path = cluster.path_of(suspect);
+        crate::datadir::suspect::add(&disks[&suspect], &path, "a test says so", &[GROUP]).unwrap();
+        replicas.clear();
+        for id in ids {
             cluster
                 .restart(id, config.clone(), io_on(&disks[&id]))
                 .await;
             replicas.insert(id, cluster.open_on(id, GROUP).await);
-            if id == 2 {
-                tokio::time::sleep(config.election_timeout_max * 3).await;
-                assert!(!replicas[&1].is_leader());
-                assert_eq!(replicas[&2].is_leader(), count == 2);
+            if replicas.len() == 2 {
+                tokio::time::sleep(config.election_timeout_max * 5).await;
+                let has_leader = replicas.values().any(|replica| replica.is_leader());
+                assert_eq!(has_leader, count == 2, "{count} replicas, {is_ahead}");
             }
         }
-        eventually!("the marker is gone", !has_marker(&disks[&1])).await;
-        assert_eq!(replicas[&1].commit_offset(), 1);
+        eventually!("the marker is gone", !has_marker(&disks[&suspect])).await;
+        let kept = 1 + u64::from(is_ahead && count == 2);
+        assert_eq!(replicas[&suspect].commit_offset(), kept);
     }
 }
 

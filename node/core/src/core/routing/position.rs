@@ -29,7 +29,15 @@ pub(crate) async fn resolve(
     position: Option<&v1::Position>,
     replica: &dyn Replica,
 ) -> Result<u64, Failure> {
-    let LogOffsets { start, commit, .. } = replica.offsets();
+    resolve_within(replica.offsets(), position, replica).await
+}
+
+/// As [`resolve`], against offsets that the caller has read and goes on to use.
+pub(crate) async fn resolve_within(
+    LogOffsets { start, commit, .. }: LogOffsets,
+    position: Option<&v1::Position>,
+    replica: &dyn Replica,
+) -> Result<u64, Failure> {
     match position.and_then(|position| position.at) {
         None => Ok(start),
         Some(At::First(true)) => Ok(start),

@@ -193,9 +193,8 @@ impl Router {
         replica: &dyn Replica,
         position: v1::Position,
     ) -> Result<PlaceState, Failure> {
-        // Read first, so that a search by time that finds nothing ends at this high watermark.
         let log = replica.offsets();
-        let offset = position::resolve(Some(&position), replica).await?;
+        let offset = position::resolve_within(log, Some(&position), replica).await?;
         let from = offset.max(log.start);
         let first = match lag_in {
             Some(group) => Box::pin(self.unread.first(group, replica, from)).await,

@@ -127,9 +127,14 @@ pub fn copy_data_dir(from: &Path, data_dir: &Path) {
             fs::remove_dir_all(dir).expect("a copy of ours");
         }
     }
-    // Without a power loss the segments have all that is in the write-ahead log, which has a fixture of its own.
-    for name in ["lock", "reserve", "state/a.wal", "state/b.wal"] {
+    for name in ["lock", "reserve"] {
         let _ = fs::remove_file(data_dir.join(name));
+    }
+    // Without a power loss the segments have all that is in the write-ahead log, which has a fixture of its own. Its headers stay.
+    for path in ["state/a.wal", "state/b.wal"].map(|name| data_dir.join(name)) {
+        if path.exists() {
+            set_len(&path, 28);
+        }
     }
     for entry in fs::read_dir(data_dir.join("groups")).expect("a data directory") {
         let name = entry.expect("a readable directory").file_name();

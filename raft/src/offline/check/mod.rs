@@ -314,8 +314,7 @@ pub fn check(disk: &dyn Disk, place: &Place, options: &Options<'_>) -> Result<Re
         items: Vec::new(),
         in_use: OnceCell::new(),
         history_marks: HistoryMarks::new(),
-        // Without it, what the segments lack is reported as damage.
-        wal: replay::preview(disk, &place.data.join(STATE)).unwrap_or_default(),
+        wal: replay::preview(disk, &place.data.join(STATE)),
     };
     match &place.group {
         None => checker.everything(),

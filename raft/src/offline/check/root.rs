@@ -27,6 +27,8 @@ const NO_DIRECTORY: &str = "mount its disk, or move away whatever has this name:
 const CATCH_UP: &str =
     "nothing: it is removed once these Raft groups (all, if it can't be read) have caught up";
 
+const MAKE_READABLE: &str =
+    "make a.wal and b.wal readable: the node does not start until it has replayed them";
 const REPLAY_INTACT: &str = "start the node: it replays the intact frames, and fetches the rest from other replicas; a partition without any may then need `imprint log repair --give-up`";
 
 const REPLACE_AGAIN: &str =
@@ -236,6 +238,11 @@ impl Checker<'_> {
     }
 
     fn write_ahead_log(&mut self, state: &NodeState) {
+        if let Some(error) = &self.wal.error {
+            let (dir, found) = (self.data.join(STATE), format!("unreadable: {error}"));
+            let item = Item::new("write-ahead log", None, &dir, Verdict::Damaged, found);
+            self.push(item.todo(MAKE_READABLE));
+        }
         if wal::replay::dependent_groups(state).is_empty() {
             return;
         }

@@ -215,9 +215,7 @@ impl Gaps {
 
 /// Whether the last batches are in the write-ahead log only, or the last one lacks only its zeros.
 fn awaits_recovery(disk: &dyn Disk, data: &Path, dir: &Path) -> io::Result<bool> {
-    let unreplayed = preview(disk, &data.join(STATE))
-        .unwrap_or_default()
-        .incomplete;
+    let unreplayed = preview(disk, &data.join(STATE)).incomplete;
     let last = SegmentName::list(disk, dir)?.pop();
     let file = last.and_then(|name| disk.open(&dir.join(name.file_name()), OpenMode::Read).ok());
     let cut_short = file.map(|file| cut_short_batch(&*file, 0)).transpose()?;

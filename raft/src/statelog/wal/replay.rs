@@ -53,6 +53,8 @@ pub(crate) struct Preview {
     /// The files that it would change.
     pub incomplete: Vec<PathBuf>,
     pub conditions: Conditions,
+    /// Why the log cannot be read, which stops a start.
+    pub error: Option<io::Error>,
 }
 
 /// By path within the data directory.
@@ -247,10 +249,20 @@ pub(crate) fn dependent_groups(state: &NodeState) -> Vec<u64> {
 }
 
 /// Writes nothing.
-pub(crate) fn preview(disk: &dyn Disk, dir: &Path) -> io::Result<Preview> {
-    let (log, mut incomplete) = (Log::survey(disk, dir)?, BTreeSet::new());
+pub(crate) fn preview(disk: &dyn Disk, dir: &Path) -> Preview {
+    let log = match Log::survey(disk, dir) {
+        Ok(log) => log,
+        Err(error) => {
+            return Preview {
+                error: Some(error),
+                ..Preview::default()
+            };
+        }
+    };
+    let mut incomplete = BTreeSet::new();
     for some in log.segments.chunks(SEGMENTS_PER_PASS) {
-        log.pass(some, OpenMode::Read, |path, file, pos, bytes| {
+        // A running node may reuse the log meanwhile, and a segment that cannot be opened has a finding of its own.
+        let _ = log.pass(some, OpenMode::Read, |path, file, pos, bytes| {
             if !file
                 .read_to_vec(bytes.len(), pos)
                 .is_ok_and(|found| found == bytes)
@@ -258,13 +270,13 @@ pub(crate) fn preview(disk: &dyn Disk, dir: &Path) -> io::Result<Preview> {
                 incomplete.insert(path);
             }
             Ok(())
-        })?;
+        });
     }
-    let incomplete = incomplete.iter().map(|path| log.data.join(path)).collect();
-    Ok(Preview {
-        incomplete,
+    Preview {
+        incomplete: incomplete.iter().map(|path| log.data.join(path)).collect(),
         conditions: log.conditions,
-    })
+        error: None,
+    }
 }
 
 #[cfg(test)]

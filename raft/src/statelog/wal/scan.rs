@@ -38,10 +38,13 @@ impl Scan {
         let (mut pos, len, mut valid) = (FIRST_FRAME_POS, file.len()?, Vec::new());
         let copy_fits = salt != copy && read_frames(file, copy, pos..len, |_, _, _| Ok(()))? > pos;
         let salt = if copy_fits { copy } else { salt };
+        // A lost header leaves a salt that any producer knows, so a payload could pose as a frame.
+        let may_search = condition == Condition::Intact || !matches!(salt, 0 | u64::MAX);
         loop {
             let invalid = read_frames(file, salt, pos..len, &mut each)?;
             valid.push(pos..invalid);
-            match find_frame_after(file, salt, invalid)? {
+            let next = may_search.then(|| find_frame_after(file, salt, invalid));
+            match next.transpose()?.flatten() {
                 // A running node may have written both frames since the read, so read there once more.
                 Some(_) if invalid != pos => pos = invalid,
                 Some(next) => (pos, condition) = (next, Condition::Damaged),
@@ -224,6 +227,18 @@ mod tests {
         scan.repeat(file.as_ref(), &mut each).unwrap();
         assert_eq!(lengths, [0, long, 9000, 5].repeat(2));
         assert_eq!(scan.condition, Condition::Intact);
+    }
+
+    #[test]
+    fn a_lost_header_lets_no_payload_pose_as_a_frame() {
+        for (fill, salt) in [(0, 0), (0xff, u64::MAX)] {
+            let forged = file_with(vec![(vec![1; 10], salt)], false);
+            let forged = forged.read_to_vec(200, FIRST_FRAME_POS).unwrap();
+            let file = file_with(vec![(forged, 7)], false);
+            file.write_all_at(&[&[fill; 512]], 0).unwrap();
+            let scan = Scan::of(file.as_ref(), |_, _, _| panic!("no frame is valid")).unwrap();
+            assert_eq!(scan.condition, Condition::Damaged);
+        }
     }
 
     #[test]

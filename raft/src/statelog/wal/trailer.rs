@@ -22,7 +22,7 @@ impl<'a> Trailer<'a> {
     /// Appends the body for the frame with these bytes at `frame_pos`.
     pub fn encode(frame: &[u8], frame_pos: u64, out: &mut Vec<u8>) {
         out.put_u32_le(frame.len() as u32);
-        out.extend(hash_sectors(frame, frame_pos).flatten());
+        out.extend(in_sectors(frame, frame_pos).flat_map(hash_pieces));
     }
 
     /// `None` unless `body` has the length that a trailer at `pos` must have.
@@ -37,23 +37,26 @@ impl<'a> Trailer<'a> {
 
     /// Whether the bytes found in the frame's place have a sector that its write did not reach.
     pub fn is_torn(&self, found: &[u8]) -> bool {
-        let mut sectors = hash_sectors(found, self.frame_pos).zip(self.hashes.chunks(PIECES));
-        sectors.any(|(found, written)| {
-            let differing = found.iter().zip(written).filter(|(a, b)| a != b);
-            differing.count() >= PIECES_OF_UNWRITTEN_SECTOR
+        let mut parts = in_sectors(found, self.frame_pos).zip(self.hashes.chunks(PIECES));
+        parts.any(|(part, written)| {
+            let differing = hash_pieces(part).into_iter().zip(written);
+            let differing = differing.filter(|(found, written)| found != *written);
+            differing.count() >= PIECES_OF_UNWRITTEN_SECTOR.min(part.len())
         })
     }
 }
 
-/// Leaves out the sector in which the trailer begins, since a valid trailer proves that it was written.
-fn hash_sectors(frame: &[u8], frame_pos: u64) -> impl Iterator<Item = [u8; PIECES]> {
+/// The frame's part of each sector. Leaves out the sector in which the trailer begins, since a valid trailer proves that it was written.
+fn in_sectors(frame: &[u8], frame_pos: u64) -> impl Iterator<Item = &[u8]> {
     let end = frame_pos + frame.len() as u64;
-    (frame_pos / SECTOR_BYTES..end / SECTOR_BYTES).map(move |sector| {
-        let in_frame = |sector: u64| (sector * SECTOR_BYTES).saturating_sub(frame_pos) as usize;
-        let part = &frame[in_frame(sector)..in_frame(sector + 1)];
-        let edge = |piece| part.len() * piece / PIECES;
-        std::array::from_fn(|piece| xxh3_64(&part[edge(piece)..edge(piece + 1)]) as u8)
-    })
+    let in_frame = move |sector: u64| (sector * SECTOR_BYTES).saturating_sub(frame_pos) as usize;
+    (frame_pos / SECTOR_BYTES..end / SECTOR_BYTES)
+        .map(move |sector| &frame[in_frame(sector)..in_frame(sector + 1)])
+}
+
+fn hash_pieces(part: &[u8]) -> [u8; PIECES] {
+    let edge = |piece| part.len() * piece / PIECES;
+    std::array::from_fn(|piece| xxh3_64(&part[edge(piece)..edge(piece + 1)]) as u8)
 }
 
 #[cfg(test)]
@@ -63,7 +66,7 @@ mod tests {
     #[test]
     fn an_unwritten_sector_is_torn_and_a_changed_byte_is_not() {
         let frame = Vec::from_iter((0..2000_u32).map(|at| xxh3_64(&at.to_le_bytes()) as u8));
-        for frame_pos in [4096, 4100, 4500, 4600] {
+        for frame_pos in [4096, 4100, 4500, 4600, 4606] {
             let mut body = Vec::new();
             Trailer::encode(&frame, frame_pos, &mut body);
             assert!(Trailer::decode(&body[..body.len() - 1], frame_pos + 2000).is_none());

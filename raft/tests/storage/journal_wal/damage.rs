@@ -147,6 +147,15 @@ fn a_file_that_is_deleted_or_cut_short_or_has_lost_its_header_is_reported() {
 }
 
 #[test]
+fn the_offline_check_reports_a_log_that_cannot_be_read() {
+    let disk = version_8_after_power_loss(true);
+    fail(&disk, Call::Read, "wal", io::ErrorKind::Other);
+    let mut items = check_offline(&disk).items.into_iter();
+    let item = items.find(|item| item.path == data().join("state"));
+    assert_eq!(item.map(|item| item.verdict), Some(Verdict::Damaged));
+}
+
+#[test]
 fn a_last_frame_with_an_unwritten_sector_is_the_end() {
     let disk = version_8_after_power_loss(false);
     let (path, frames) = frames(&disk);

@@ -79,9 +79,13 @@ fn wal_writes(file: &[u8], mut visit: impl FnMut(&str, usize, &[u8])) -> Option<
     let mut frames = file.get(4096..)?;
     loop {
         let (checksum, length) = (frames.try_get_u64_le().ok()?, frames.try_get_u32_le().ok()?);
-        let compressed = length & 1 << 31;
-        let body = frames.split_off(..(length ^ compressed) as usize)?;
-        (xxh3_64_with_seed(body, salt ^ u64::from(compressed)) == checksum).then_some(())?;
+        let (compressed, trailer) = (length & 1 << 31, length & 1 << 30);
+        let flag = compressed | trailer;
+        let body = frames.split_off(..(length ^ flag) as usize)?;
+        (xxh3_64_with_seed(body, salt ^ u64::from(flag)) == checksum).then_some(())?;
+        if trailer != 0 {
+            continue;
+        }
         let plain = (compressed != 0).then(|| lz4_flex::decompress_size_prepended(body));
         let plain = plain.transpose().expect("its checksum is valid");
         let mut writes = plain.as_deref().unwrap_or(body);

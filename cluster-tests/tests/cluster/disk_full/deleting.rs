@@ -15,7 +15,7 @@ use super::{
 };
 
 /// Writes as fast as it can until the disks refuse.
-pub(super) async fn fill_with(cluster: &Cluster, topic: &str) {
+async fn fill_with(cluster: &Cluster, topic: &str) {
     let client = cluster.client_with(ClientOptions {
         deadline: Duration::from_secs(3),
         ..ClientOptions::default()

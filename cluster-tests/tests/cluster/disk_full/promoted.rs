@@ -1,13 +1,15 @@
 //! A promoted mirror keeps more than its limits say, but not at the price of all writes.
 
 use std::ops::Range;
+use std::time::Duration;
 
+use imprint_client::ClientOptions;
 use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::load::batch_of;
 use imprint_cluster_tests::tamper::noise;
 use imprint_corpus::eventually;
 
-use super::{deleting::fill_with, large_and_small};
+use super::large_and_small;
 use crate::mirror::{ok, wait_says, wait_state};
 
 const RECORD_BYTES: usize = 250 << 10;
@@ -19,6 +21,26 @@ async fn write(cluster: &Cluster, topic: &str) -> bool {
     let (client, batch) = (cluster.client(), batch_of(&noise(RECORD_BYTES)));
     let sent = client.send(topic, 0, &batch, Default::default()).await;
     sent.is_ok()
+}
+
+/// Writes to `full` until the disks refuse. A node notices a low disk only after a moment, so this stops at the size limit: beyond
+/// it the source would delete the copied records too, whoever has read them.
+async fn fill(cluster: &Cluster) {
+    let client = cluster.client_with(ClientOptions {
+        deadline: Duration::from_secs(3),
+        ..ClientOptions::default()
+    });
+    let is_refused = async |bytes| {
+        let batch = batch_of(&noise(bytes));
+        let sent = client.send("full", 0, &batch, Default::default()).await;
+        sent.is_err_and(|error| error.reason() == Some("DISK_LOW"))
+    };
+    for _ in 0..LIMIT_BYTES / RECORD_BYTES as u64 {
+        if is_refused(RECORD_BYTES).await {
+            return;
+        }
+    }
+    eventually!("writes are refused", is_refused(1).await).await;
 }
 
 /// The offsets and the size of the topic `full`.
@@ -54,7 +76,7 @@ async fn a_promoted_topic_that_fills_the_disks_gives_up_what_its_readers_have_re
     let promotion = ok(&small, "mirror promote full -o json");
     small.create_topic("other", &[]).await;
 
-    fill_with(&small, "full").await;
+    fill(&small).await;
     let (filled, _) = log(&small).await;
     let read = |flags: &str| {
         let lines = ok(&small, &format!("consume full {flags} -e -o json"));

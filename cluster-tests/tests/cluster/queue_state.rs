@@ -264,7 +264,8 @@ async fn long_after_a_recovery_new_messages_at_lost_offsets_are_delivered() {
     wait_replicated(&first.client, TOPIC).await;
     // Node 1 misses two messages, but not their acceptance.
     cluster.kill(1);
-    first.produce(2..4).await;
+    // A send on an old connection to node 1 would have an unknown outcome.
+    Member::new(&cluster, TOPIC, "producer").produce(2..4).await;
     first.receive(2).await;
     eventually!("the messages are accepted", {
         let accepted = first.try_acknowledge(Accept, &[0, 1, 2, 3]).await;

@@ -10,7 +10,9 @@ use std::sync::Arc;
 
 pub use crate::journal::gap::{Gap, LostMarker, MarkerOutcome};
 
-use super::give_up::{GiveUpError, check_above_history, forget_producers, state_of};
+use super::give_up::{
+    GiveUpError, RECOVER_FIRST, check_above_history, forget_producers, replayed_state,
+};
 use crate::consensus::snapshot::{NEWEST_FILE_NAME, PREVIOUS_FILE_NAME};
 use crate::consensus::types::log_pos;
 use crate::datadir::identity;
@@ -27,7 +29,6 @@ use crate::journal::{LogPos, SegmentName, group_dir};
 use crate::offline::check::{Item, Place, Report, STATE, Verdict};
 use crate::offline::replica;
 use crate::owner::HISTORY_DIR;
-use crate::statelog::wal::replay::preview;
 use crate::statelog::{GroupState, Presence, Record, StateLog};
 
 /// The damaged ranges of one replica, and what would take their place.
@@ -67,7 +68,10 @@ impl Gaps {
         report: &Report,
         (group, keeps_state): (u64, bool),
     ) -> Result<Result<Self, NoGap>, GiveUpError> {
-        let (dir, state) = (group_dir(&place.data, group), state_of(disk, place, group)?);
+        let (dir, state) = (
+            group_dir(&place.data, group),
+            replayed_state(disk, place, group)?,
+        );
         let wrap = |source| GiveUpError::Io {
             path: dir.clone(),
             source,
@@ -75,9 +79,8 @@ impl Gaps {
         if state.cut.is_some() {
             return Ok(Err(NoGap::PendingCut));
         }
-        if awaits_recovery(disk, &place.data, &dir).map_err(wrap)? {
-            let what = "a start would bring back batches that look lost now; run `imprint log repair` without --give-up first";
-            return Err(wrap(io::Error::other(what)));
+        if ends_cut_short(disk, &dir).map_err(wrap)? {
+            return Err(wrap(io::Error::other(RECOVER_FIRST)));
         }
         let cluster = identity::load(disk, &place.data).ok().flatten();
         let cluster = cluster.and_then(|identity| identity.cluster_id);
@@ -213,13 +216,12 @@ impl Gaps {
     }
 }
 
-/// Whether the last batches are in the write-ahead log only, or the last one lacks only its zeros.
-fn awaits_recovery(disk: &dyn Disk, data: &Path, dir: &Path) -> io::Result<bool> {
-    let unreplayed = preview(disk, &data.join(STATE)).incomplete;
+/// Whether the last batch lacks only its zeros.
+fn ends_cut_short(disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
     let last = SegmentName::list(disk, dir)?.pop();
     let file = last.and_then(|name| disk.open(&dir.join(name.file_name()), OpenMode::Read).ok());
     let cut_short = file.map(|file| cut_short_batch(&*file, 0)).transpose()?;
-    Ok(cut_short.flatten().is_some() || unreplayed.iter().any(|file| file.starts_with(dir)))
+    Ok(cut_short.flatten().is_some())
 }
 
 /// The segments, existing or missing, that these findings concern.

@@ -18,7 +18,10 @@ use crate::journal::quarantine::{Quarantine, QuarantineReason};
 use crate::journal::scan::valid_prefix::walk_below;
 use crate::journal::{OpenError, SegmentName, group_dir, producers};
 use crate::owner::HISTORY_DIR;
+use crate::statelog::wal::replay::preview;
 use crate::statelog::{GroupState, PendingCut, Presence, Record, StateLog, StateLogError};
+
+pub(super) const RECOVER_FIRST: &str = "a start would bring back batches that look lost now; run `imprint log repair` without --give-up first";
 
 /// What would be lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,7 +101,7 @@ pub fn loss(
         path: dir.clone(),
         source,
     };
-    let kept = &state_of(disk, place, group)?;
+    let kept = &replayed_state(disk, place, group)?;
     let damaged = report.of(Verdict::Damaged);
     let damaged = Vec::from_iter(damaged.filter(|item| item.group == Some(group)));
     let ranges = damaged.iter().filter_map(|item| item.range);
@@ -152,7 +155,8 @@ pub fn loss(
     })
 }
 
-pub(super) fn state_of(
+/// The Raft group's state. Fails unless its segments are known to have every write that the write-ahead log has for them.
+pub(super) fn replayed_state(
     disk: &dyn Disk,
     place: &Place,
     group: u64,
@@ -162,7 +166,24 @@ pub(super) fn state_of(
         source,
     })?;
     let kept = state.and_then(|mut state| state.groups.remove(&group));
-    kept.ok_or(GiveUpError::Unknown(group))
+    let kept = kept.ok_or(GiveUpError::Unknown(group))?;
+    let (path, wal) = (
+        group_dir(&place.data, group),
+        preview(disk, &place.data.join(STATE)),
+    );
+    let source = match wal.error.or(wal.failed_comparison) {
+        Some(error) => io::Error::new(
+            error.kind(),
+            format!(
+                "the write-ahead log may hold batches that look lost now, and could not be compared with the segments: {error}"
+            ),
+        ),
+        None if wal.incomplete.iter().any(|file| file.starts_with(&path)) => {
+            io::Error::other(RECOVER_FIRST)
+        }
+        None => return Ok(kept),
+    };
+    Err(GiveUpError::Io { path, source })
 }
 
 /// Fails if history holds `offset`: after a truncation there, new messages would reuse its offsets.

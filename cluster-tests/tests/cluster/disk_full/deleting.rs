@@ -14,20 +14,26 @@ use super::{
     wait_state,
 };
 
-/// Writes as fast as it can until the disks refuse.
-async fn fill_with(cluster: &Cluster, topic: &str) {
+/// Writes `value` as fast as it can, at most so many times. Returns whether the disks refused it.
+pub(super) async fn is_refused(cluster: &Cluster, topic: &str, value: &[u8], times: u64) -> bool {
     let client = cluster.client_with(ClientOptions {
         deadline: Duration::from_secs(3),
         ..ClientOptions::default()
     });
-    let batch = batch_of(&vec![b'x'; 512 << 10]);
-    for _ in 0..4 * (DISK_BYTES >> 19) {
+    let batch = batch_of(value);
+    for _ in 0..times {
         let sent = client.send(topic, 0, &batch, Default::default()).await;
         if sent.is_err_and(|error| error.reason() == Some("DISK_LOW")) {
-            return;
+            return true;
         }
     }
-    panic!("{topic} was never refused");
+    false
+}
+
+async fn fill_with(cluster: &Cluster, topic: &str) {
+    let (value, times) = (vec![b'x'; 512 << 10], 4 * (DISK_BYTES >> 19));
+    let is_refused = is_refused(cluster, topic, &value, times).await;
+    assert!(is_refused, "{topic} was never refused");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

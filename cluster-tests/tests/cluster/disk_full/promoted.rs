@@ -1,14 +1,13 @@
 //! A promoted mirror keeps more than its limits say, but not at the price of all writes.
 
 use std::ops::Range;
-use std::time::Duration;
 
-use imprint_client::ClientOptions;
 use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::load::batch_of;
 use imprint_cluster_tests::tamper::noise;
 use imprint_corpus::eventually;
 
+use super::deleting::is_refused;
 use super::large_and_small;
 use crate::mirror::{ok, wait_says, wait_state};
 
@@ -26,21 +25,14 @@ async fn write(cluster: &Cluster, topic: &str) -> bool {
 /// Writes to `full` until the disks refuse. A node notices a low disk only after a moment, so this stops at the size limit: beyond
 /// it the source would delete the copied records too, whoever has read them.
 async fn fill(cluster: &Cluster) {
-    let client = cluster.client_with(ClientOptions {
-        deadline: Duration::from_secs(3),
-        ..ClientOptions::default()
-    });
-    let is_refused = async |bytes| {
-        let batch = batch_of(&noise(bytes));
-        let sent = client.send("full", 0, &batch, Default::default()).await;
-        sent.is_err_and(|error| error.reason() == Some("DISK_LOW"))
-    };
-    for _ in 0..LIMIT_BYTES / RECORD_BYTES as u64 {
-        if is_refused(RECORD_BYTES).await {
-            return;
-        }
+    let records = LIMIT_BYTES / RECORD_BYTES as u64;
+    if !is_refused(cluster, "full", &noise(RECORD_BYTES), records).await {
+        eventually!(
+            "writes are refused",
+            is_refused(cluster, "full", &[0], 1).await
+        )
+        .await;
     }
-    eventually!("writes are refused", is_refused(1).await).await;
 }
 
 /// The offsets and the size of the topic `full`.

@@ -259,28 +259,25 @@ impl Groups {
             if group.has_recovered(tail) {
                 self.clear_suspect(&group).await;
             } else if !tail.may_vote || group.is_ineligible(IneligibleReason::AwaitsWholeLog) {
-                let is_one_of_two = group.is_one_of_two_voters(tail);
-                let (are_most, are_all) = match is_one_of_two {
-                    true => (true, true),
-                    false => self.suspect_voters(&group).await,
-                };
-                if !are_most {
-                    continue;
+                if group.is_one_of_two_voters(tail) {
+                    self.let_vote(&group, false);
+                } else if let (true, are_all) = self.suspect_voters(&group).await {
+                    if !tail.may_vote {
+                        tracing::warn!(
+                            group = group.id,
+                            "most replicas are suspect: the longest log may lead"
+                        );
+                    }
+                    self.let_vote(&group, tail.is_of_reset() && !are_all);
                 }
-                if !tail.may_vote && !is_one_of_two {
-                    tracing::warn!(
-                        group = group.id,
-                        "most replicas are suspect: the longest log may lead"
-                    );
-                }
-                self.suspect_replicas.allow_voting(group.id);
-                group.set_ineligible(
-                    IneligibleReason::AwaitsWholeLog,
-                    tail.is_of_reset() && !are_all,
-                );
-                group.set_ineligible(IneligibleReason::MayHaveLostEntries, false);
             }
         }
+    }
+
+    fn let_vote(&self, group: &Group, awaits_whole_log: bool) {
+        self.suspect_replicas.allow_voting(group.id);
+        group.set_ineligible(IneligibleReason::AwaitsWholeLog, awaits_whole_log);
+        group.set_ineligible(IneligibleReason::MayHaveLostEntries, false);
     }
 
     async fn clear_suspect(&self, group: &Group) {

@@ -36,6 +36,10 @@ impl StateLog {
         self.inner.lock().history_marks.contains(&group)
     }
 
+    pub(super) fn has_wal_of_version_8(&self) -> bool {
+        self.inner.lock().history_marks.contains(&WAL_OF_VERSION_8)
+    }
+
     /// Adds a mark to the next flush. False if it is durable already.
     pub(crate) fn queue_history_mark(&self, group: u64) -> bool {
         let mut inner = self.inner.lock();

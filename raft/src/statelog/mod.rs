@@ -297,7 +297,7 @@ impl StateLog {
     /// rest. The record also says that both files exist.
     #[doc(hidden)]
     pub fn compress_shared_syncs(self: &Arc<Self>) {
-        if self.has_history(history::WAL_OF_VERSION_8) {
+        if self.has_wal_of_version_8() {
             return self.wal.enable_version_8();
         }
         let log = Arc::clone(self);

@@ -30,6 +30,8 @@ const CATCH_UP: &str =
 const MAKE_READABLE: &str =
     "make a.wal and b.wal readable: the node does not start until it has replayed them";
 const REPLAY_INTACT: &str = "start the node: it replays the intact frames, and fetches the rest from other replicas; a partition without any may then need `imprint log repair --give-up`";
+const OTHERS_FIRST: &str =
+    "if the disk is in doubt, start this node after the others, so that their logs count";
 
 const REPLACE_AGAIN: &str =
     "restore the file from a backup, or replace the volume again: `imprint member replace`";
@@ -251,6 +253,12 @@ impl Checker<'_> {
             let found = "missing or partly unreadable, so any replica may lack its last batches";
             let item = Item::new("write-ahead log", None, &path, Verdict::Damaged, found);
             self.items.push(item.todo(REPLAY_INTACT));
+        }
+        for name in self.wal.conditions.torn(&self.history_marks) {
+            let path = self.data.join(STATE).join(name);
+            let found = "its last frame is incomplete: a crash during its write, or damage that may have cost the last batches";
+            let item = Item::new("write-ahead log", None, &path, Verdict::Note, found);
+            self.items.push(item.todo(OTHERS_FIRST));
         }
     }
 

@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-use super::frame::Frame;
+use super::frame::{Frame, HEADER_LEN};
 use super::header::{self, FIRST_FRAME_POS, HEADER_BYTES};
 use super::{UnsyncedWrite, sync_together};
 use crate::disk::{self, Disk, DiskFile, Io, OpenMode, is_no_space};
@@ -132,6 +132,10 @@ impl WalFile {
         let mut ranges = Vec::from_iter(
             doomed.map(|place| live_end.max(place.start.into())..u64::from(place.end)),
         );
+        if !ranges.is_empty() {
+            // An old frame that begins here and loses its trailer would look like a torn write.
+            ranges.push(live_end..self.len().min(live_end + HEADER_LEN as u64));
+        }
         ranges.sort_unstable_by_key(|range| range.start);
         ranges.dedup_by(|next, range| {
             let is_close = next.start <= range.end + MAX_ZEROED_GAP;

@@ -14,6 +14,8 @@ use crate::datadir::GROUPS;
 
 /// The length of a frame's header: its checksum and its body length.
 pub(super) const HEADER_LEN: usize = 12;
+/// Where a write's path begins, after its position and the path's length.
+const PATH_POS: usize = 8 + 4;
 /// The bit of the body length that marks a compressed body.
 const COMPRESSED: u32 = 1 << 31;
 /// The bit of the body length that marks a [`Trailer`], which is stored as a frame without writes.
@@ -79,7 +81,7 @@ impl Frame {
         let path = write.path.strip_prefix(data).ok()?.to_str()?;
         let length: usize = write.parts.iter().map(Bytes::len).sum();
         let (start, bytes) = (self.len(), &mut self.bytes);
-        bytes.reserve(8 + 4 + path.len() + 4 + length);
+        bytes.reserve(PATH_POS + path.len() + 4 + length);
         bytes.put_u64_le(write.pos);
         bytes.put_u32_le(path.len() as u32);
         bytes.put_slice(path.as_bytes());
@@ -168,10 +170,11 @@ impl Header {
     /// Whether `body` could hold writes. This quick test spares nearly all positions of a search their checksum.
     pub fn begins_well(&self, mut body: &[u8]) -> bool {
         if self.flag == 0 {
-            return take_write(&mut body).is_some_and(|(path, ..)| path.starts_with(GROUPS));
+            let path = body.get(PATH_POS..).unwrap_or_default();
+            return path.starts_with(GROUPS.as_bytes());
         }
         let plain_len = body.try_get_u32_le().map_or(0, |length| length as usize);
-        COMPRESSIBLE_BYTES.contains(&plain_len) && body.len() < plain_len
+        self.flag == COMPRESSED && COMPRESSIBLE_BYTES.contains(&plain_len) && body.len() < plain_len
     }
 
     /// Calls `each` with the path, position and bytes of every write in this valid body. `plain` is a buffer.

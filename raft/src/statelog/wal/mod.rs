@@ -22,6 +22,7 @@ mod frame;
 mod header;
 pub(crate) mod replay;
 mod scan;
+mod search;
 mod trailer;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -112,8 +113,9 @@ struct SyncQueue {
     job_running: bool,
     unshared_syncs_until_bypass: u32,
     current_file: usize,
-    /// `None` before logical version 8.
-    frames_until_attempt: Option<u32>,
+    is_version_8: bool,
+    /// So many compressible frames are written without an attempt to compress them.
+    frames_until_attempt: u32,
 }
 
 impl Wal {
@@ -150,7 +152,7 @@ impl Wal {
 
     /// Starts to compress frames, and to give them trailers.
     pub(super) fn enable_version_8(&self) {
-        self.queue.lock().frames_until_attempt.get_or_insert(0);
+        self.queue.lock().is_version_8 = true;
     }
 
     pub fn register_syncer(&self) -> SyncerGuard {
@@ -271,15 +273,15 @@ impl Wal {
     }
 
     fn apply_version_8(&self, frame: &mut Frame) {
-        let waiting = self.queue.lock().frames_until_attempt;
-        frame.has_trailer = waiting.is_some();
-        let next = match waiting.filter(|_| frame.is_compressible()) {
-            None => return,
-            Some(0) if frame.compress() => return,
-            Some(0) => FRAMES_BETWEEN_ATTEMPTS,
-            Some(frames) => frames - 1,
-        };
-        self.queue.lock().frames_until_attempt = Some(next);
+        let queue = self.queue.lock();
+        let waiting = queue.frames_until_attempt;
+        frame.has_trailer = queue.is_version_8;
+        drop(queue);
+        if !frame.has_trailer || !frame.is_compressible() || waiting == 0 && frame.compress() {
+            return;
+        }
+        let next = waiting.checked_sub(1).unwrap_or(FRAMES_BETWEEN_ATTEMPTS);
+        self.queue.lock().frames_until_attempt = next;
     }
 
     fn append(self: &Arc<Self>, frame: &mut Frame, writes: &[UnsyncedWrite]) -> WalOutcome {

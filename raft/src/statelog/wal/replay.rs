@@ -39,11 +39,18 @@ impl Conditions {
     /// The names of the files that may have lost frames, given the state log's marks.
     pub fn damaged(&self, marks: &HistoryMarks) -> Vec<&'static str> {
         let damaged = self.0.iter().filter(|(_, condition)| match condition {
-            Condition::Intact => false,
+            Condition::Intact | Condition::Torn => false,
             Condition::Unproven => marks.contains(&WAL_OF_VERSION_8),
             Condition::Damaged => true,
         });
         damaged.map(|(name, _)| *name).collect()
+    }
+
+    /// The names of the files whose last frame is incomplete.
+    pub fn torn(&self, marks: &HistoryMarks) -> Vec<&'static str> {
+        let has_trailers = marks.contains(&WAL_OF_VERSION_8);
+        let torn = (self.0.iter()).filter(|(_, it)| has_trailers && *it == Condition::Torn);
+        torn.map(|(name, _)| *name).collect()
     }
 }
 
@@ -55,6 +62,8 @@ pub(crate) struct Preview {
     pub conditions: Conditions,
     /// Why the log cannot be read, which stops a start.
     pub error: Option<io::Error>,
+    /// Why `incomplete` may lack files: a segment cannot be opened, a read failed, or a running node has reused the log.
+    pub failed_comparison: Option<io::Error>,
 }
 
 /// By path within the data directory.
@@ -211,6 +220,9 @@ fn replay_and_empty(
     }
     let groups = dependent_groups(state);
     if !groups.is_empty() {
+        for name in conditions.torn(marks) {
+            tracing::warn!(path = %dir.join(name).display(), "the write-ahead log ends in an incomplete frame; a crash during a write is harmless, but damage there may have cost this node its last batches");
+        }
         for name in conditions.damaged(marks) {
             let (path, failed) = (
                 dir.join(name),
@@ -259,10 +271,9 @@ pub(crate) fn preview(disk: &dyn Disk, dir: &Path) -> Preview {
             };
         }
     };
-    let mut incomplete = BTreeSet::new();
+    let (mut incomplete, mut failed_comparison) = (BTreeSet::new(), None);
     for some in log.segments.chunks(SEGMENTS_PER_PASS) {
-        // A running node may reuse the log meanwhile, and a segment that cannot be opened has a finding of its own.
-        let _ = log.pass(some, OpenMode::Read, |path, file, pos, bytes| {
+        let compared = log.pass(some, OpenMode::Read, |path, file, pos, bytes| {
             if !file
                 .read_to_vec(bytes.len(), pos)
                 .is_ok_and(|found| found == bytes)
@@ -271,11 +282,13 @@ pub(crate) fn preview(disk: &dyn Disk, dir: &Path) -> Preview {
             }
             Ok(())
         });
+        failed_comparison = failed_comparison.or(compared.err());
     }
     Preview {
         incomplete: incomplete.iter().map(|path| log.data.join(path)).collect(),
         conditions: log.conditions,
         error: None,
+        failed_comparison,
     }
 }
 

@@ -10,16 +10,12 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::frame::{HEADER_LEN, Header};
 use super::header::{self, Condition, FIRST_FRAME_POS};
-use super::trailer::Trailer;
+use super::search::{self, After};
 use crate::disk::{self, DiskFile};
 
 const READ_AHEAD_BYTES: usize = 256 << 10;
 /// A longer body is verified before it gets memory, since the length after the last frame is arbitrary.
 const MAX_UNVERIFIED_BYTES: u64 = 2 << 20;
-/// A search for the next valid frame reaches past one damaged frame of the largest size.
-const SEARCHED_BYTES: usize = 4 << 20;
-/// Bounds a search through payloads that look like frames. It then goes on for trailers only, which are short.
-const MAX_HASHED_BYTES: usize = 16 * SEARCHED_BYTES;
 
 /// Where a file's valid frames are.
 pub(super) struct Scan {
@@ -36,19 +32,24 @@ impl Scan {
     ) -> io::Result<Self> {
         let ([salt, copy], mut condition) = header::read(file)?;
         let (mut pos, len, mut valid) = (FIRST_FRAME_POS, file.len()?, Vec::new());
-        let copy_fits = salt != copy && read_frames(file, copy, pos..len, |_, _, _| Ok(()))? > pos;
+        let copy_fits = salt != copy && is_valid_at(file, copy, pos)?;
         let salt = if copy_fits { copy } else { salt };
         // A lost header leaves a salt that any producer knows, so a payload could pose as a frame.
         let may_search = condition == Condition::Intact || !matches!(salt, 0 | u64::MAX);
         loop {
-            let invalid = read_frames(file, salt, pos..len, &mut each)?;
+            let (invalid, lacks_trailer) = read_frames(file, salt, pos..len, &mut each)?;
             valid.push(pos..invalid);
-            let next = may_search.then(|| find_frame_after(file, salt, invalid));
-            match next.transpose()?.flatten() {
-                // A running node may have written both frames since the read, so read there once more.
-                Some(_) if invalid != pos => pos = invalid,
-                Some(next) => (pos, condition) = (next, Condition::Damaged),
-                None => {
+            let after = may_search.then(|| search::after(file, salt, invalid..len));
+            match after.transpose()?.unwrap_or(After::Nothing) {
+                // A running node may have written both frames since the read.
+                After::Frame(_) if invalid != pos && is_valid_at(file, salt, invalid)? => {
+                    pos = invalid;
+                }
+                After::Frame(next) => (pos, condition) = (next, Condition::Damaged),
+                end => {
+                    if condition == Condition::Intact && (lacks_trailer || end == After::Torn) {
+                        condition = Condition::Torn;
+                    }
                     return Ok(Self {
                         salt,
                         valid,
@@ -66,7 +67,7 @@ impl Scan {
         mut each: impl FnMut(&str, u64, &[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
         for frames in &self.valid {
-            if read_frames(file, self.salt, frames.clone(), &mut each)? != frames.end {
+            if read_frames(file, self.salt, frames.clone(), &mut each)?.0 != frames.end {
                 return Err(io::Error::other("two reads of the write-ahead log differ"));
             }
         }
@@ -87,14 +88,15 @@ impl Read for Sequential<'_> {
     }
 }
 
-/// Calls `each` for the writes in these bytes. Returns the position of the first invalid frame.
+/// Calls `each` for the writes in these bytes. Returns the position of the first invalid frame, and whether a frame
+/// without a trailer ends there.
 fn read_frames(
     file: &dyn DiskFile,
     salt: u64,
     bytes: Range<u64>,
     mut each: impl FnMut(&str, u64, &[u8]) -> io::Result<()>,
-) -> io::Result<u64> {
-    let mut pos = bytes.start;
+) -> io::Result<(u64, bool)> {
+    let (mut pos, mut lacks_trailer) = (bytes.start, false);
     let mut reader = BufReader::with_capacity(READ_AHEAD_BYTES, Sequential { file, pos });
     let (mut header, mut body, mut plain) = ([0; HEADER_LEN], Vec::new(), Vec::new());
     while pos + HEADER_LEN as u64 <= bytes.end {
@@ -102,10 +104,7 @@ fn read_frames(
         let header = Header::take(&mut &header[..]).expect("it is whole");
         let start = pos + HEADER_LEN as u64;
         let end = start + u64::from(header.length);
-        if end > bytes.end
-            || end - start > MAX_UNVERIFIED_BYTES
-                && hash(file, start..end, header.seed(salt))? != header.checksum
-        {
+        if end > bytes.end || end - start > MAX_UNVERIFIED_BYTES && !is_valid_at(file, salt, pos)? {
             break;
         }
         body.resize(header.length as usize, 0);
@@ -114,48 +113,19 @@ fn read_frames(
             break;
         }
         header.for_each_write(&body, &mut plain, &mut each)?;
-        pos = end;
+        (pos, lacks_trailer) = (end, !header.is_trailer());
     }
-    Ok(pos)
+    Ok((pos, lacks_trailer))
 }
 
-/// The position of the first valid frame within [`SEARCHED_BYTES`] after the invalid one, whose length cannot be trusted. A trailer
-/// counts, unless it shows that the invalid frame is torn.
-fn find_frame_after(file: &dyn DiskFile, salt: u64, invalid: u64) -> io::Result<Option<u64>> {
-    let bytes = file.read_to_vec(SEARCHED_BYTES, invalid)?;
-    let mut budget = MAX_HASHED_BYTES;
-    // A body length is never 0, so this skips the zeros of an unused file.
-    let lengths = bytes.windows(HEADER_LEN).map(|header| &header[8..]);
-    for (skipped, _) in lengths
-        .enumerate()
-        .skip(1)
-        .filter(|(_, length)| *length != [0; 4])
-    {
-        let (before, mut rest) = bytes.split_at(skipped);
-        let (pos, header) = (
-            invalid + skipped as u64,
-            Header::take(&mut rest).expect("it is whole"),
-        );
-        let Some(body) = rest.get(..header.length as usize) else {
-            continue;
-        };
-        let is_found = if header.is_trailer() {
-            Trailer::decode(body, pos).is_some_and(|trailer| {
-                trailer.frame_pos >= invalid
-                    && header.matches(body, salt)
-                    && !(trailer.frame_pos == invalid && trailer.is_torn(before))
-            })
-        } else if body.len() <= budget && header.begins_well(body) {
-            budget -= body.len();
-            header.matches(body, salt)
-        } else {
-            false
-        };
-        if is_found {
-            return Ok(Some(pos));
-        }
-    }
-    Ok(None)
+/// Whether a valid frame or trailer begins at `pos`.
+fn is_valid_at(file: &dyn DiskFile, salt: u64, pos: u64) -> io::Result<bool> {
+    let Some(header) = Header::take(&mut &file.read_to_vec(HEADER_LEN, pos)?[..]) else {
+        return Ok(false);
+    };
+    let start = pos + HEADER_LEN as u64;
+    let end = start + u64::from(header.length);
+    Ok(end <= file.len()? && hash(file, start..end, header.seed(salt))? == header.checksum)
 }
 
 fn hash(file: &dyn DiskFile, bytes: Range<u64>, seed: u64) -> io::Result<u64> {
@@ -227,6 +197,28 @@ mod tests {
         scan.repeat(file.as_ref(), &mut each).unwrap();
         assert_eq!(lengths, [0, long, 9000, 5].repeat(2));
         assert_eq!(scan.condition, Condition::Intact);
+    }
+
+    #[test]
+    fn a_frame_is_found_after_a_hole_of_any_length() {
+        let step = search::STEP_BYTES;
+        let (before, write) = (2 * HEADER_LEN + 28 + step / 128, HEADER_LEN + 24);
+        // The second frame begins near the end of a step, and then in the third step.
+        let near_step = (-40..40)
+            .step_by(8)
+            .map(|by| (step - before).wrapping_add_signed(by));
+        for length in near_step.chain([2 * step + 5000]) {
+            let file = file_with(vec![(vec![1; length], 7), (vec![2; 700], 7)], false);
+            let zeros = vec![0; write + length];
+            file.write_all_at(&[&zeros], FIRST_FRAME_POS).unwrap();
+            let mut found = Vec::new();
+            let scan = Scan::of(file.as_ref(), |_, _, bytes| {
+                found.push(bytes.len());
+                Ok(())
+            });
+            assert_eq!(scan.unwrap().condition, Condition::Damaged, "{length}");
+            assert_eq!(found, [700], "{length}");
+        }
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use bytes::Buf;
 use imprint_raft::offline::check::{self, Options, Verdict};
+use imprint_raft::offline::repair::{self, Gaps};
 
 use super::*;
 
@@ -91,23 +92,11 @@ fn version_8_after_power_loss(is_compressed: bool) -> SimDisk {
 }
 
 fn assert_reported(disk: &SimDisk, path: &Path, case: &str) {
-    let items = check_offline(disk).items;
-    let item = items.iter().find(|item| item.path == path);
-    assert_eq!(
-        item.map(|item| item.verdict),
-        Some(Verdict::Damaged),
-        "{case}"
-    );
+    assert_eq!(verdict_on(disk, path), Some(Verdict::Damaged), "{case}");
     StateLog::open(crate::journal_support::sim_io(disk), &data().join("state")).unwrap();
     disk.crash(0, Loss::DropAll);
     assert!(has_suspects(disk), "{case}");
-    assert!(
-        check_offline(disk)
-            .items
-            .iter()
-            .all(|item| item.path != path),
-        "{case}"
-    );
+    assert_eq!(verdict_on(disk, path), None, "{case}");
 }
 
 #[test]
@@ -150,20 +139,83 @@ fn a_file_that_is_deleted_or_cut_short_or_has_lost_its_header_is_reported() {
 fn the_offline_check_reports_a_log_that_cannot_be_read() {
     let disk = version_8_after_power_loss(true);
     fail(&disk, Call::Read, "wal", io::ErrorKind::Other);
-    let mut items = check_offline(&disk).items.into_iter();
-    let item = items.find(|item| item.path == data().join("state"));
-    assert_eq!(item.map(|item| item.verdict), Some(Verdict::Damaged));
+    assert_eq!(
+        verdict_on(&disk, &data().join("state")),
+        Some(Verdict::Damaged)
+    );
+}
+
+fn verdict_on(disk: &SimDisk, path: &Path) -> Option<Verdict> {
+    let mut items = check_offline(disk).items.into_iter();
+    items
+        .find(|item| item.path == path)
+        .map(|item| item.verdict)
 }
 
 #[test]
-fn a_last_frame_with_an_unwritten_sector_is_the_end() {
-    let disk = version_8_after_power_loss(false);
-    let (path, frames) = frames(&disk);
-    let sector = frames.last().unwrap().next_multiple_of(512);
-    disk.rewrite(&path, |bytes| bytes[sector..sector + 512].fill(0))
-        .unwrap();
-    Node::open(&disk).unwrap();
-    assert!(!has_suspects(&disk));
+fn an_incomplete_last_frame_is_the_end_and_is_noted() {
+    type Tear = fn(&mut [u8], usize, usize);
+    let tears: [Tear; 4] = [
+        |bytes, frame, _| bytes[frame.next_multiple_of(512)..][..512].fill(0),
+        |bytes, frame, _| bytes[frame..(frame + 12).next_multiple_of(512)].fill(0),
+        |bytes, frame, _| bytes[frame + 100..].fill(0),
+        |bytes, _, trailer| bytes[trailer..].fill(0),
+    ];
+    for (case, tear) in tears.iter().enumerate() {
+        let disk = version_8_after_power_loss(false);
+        let (path, frames) = frames(&disk);
+        assert_eq!(verdict_on(&disk, &path), None);
+        let last = *frames.last().unwrap();
+        let length = (&disk.contents(&path).unwrap()[last + 8..]).get_u16_le();
+        let trailer = last + 12 + usize::from(length);
+        disk.rewrite(&path, |bytes| tear(bytes, last, trailer))
+            .unwrap();
+        assert_eq!(verdict_on(&disk, &path), Some(Verdict::Note), "case {case}");
+        Node::open(&disk).unwrap();
+        assert!(!has_suspects(&disk), "case {case}");
+    }
+}
+
+#[test]
+fn frames_from_before_a_checkpoint_or_an_erasure_are_not_noted() {
+    for (rounds, erases) in (1..12).flat_map(|rounds| [(rounds, false), (rounds, true)]) {
+        let disk = SimDisk::new();
+        let mut node = Node::sharing(&disk, TIGHT);
+        node.produce_compressed(0).unwrap();
+        // Enough to overwrite the first frames, which have no trailers.
+        node.produce(1, 20 + rounds).unwrap();
+        if erases {
+            node.wait(node.journals[2].drop_group()).unwrap();
+        }
+        disk.crash(0, Loss::DropAll);
+        for path in files(&disk, "wal") {
+            assert_eq!(verdict_on(&disk, &path), None, "{rounds}, {erases}");
+        }
+    }
+}
+
+#[test]
+fn nothing_is_given_up_unless_the_segments_are_known_to_have_the_logs_writes() {
+    let faults = [
+        (None, "a start would bring back"),
+        (Some((Call::Read, "wal")), "could not be compared"),
+        (Some((Call::Open, "seg")), "could not be compared"),
+    ];
+    for (fault, reason) in faults {
+        let disk = SimDisk::new();
+        after_power_loss(&disk);
+        if let Some((call, extension)) = fault {
+            fail(&disk, call, extension, io::ErrorKind::Other);
+        }
+        let (place, report) = (check::locate(&disk, &data()).unwrap(), check_offline(&disk));
+        let as_gaps = Gaps::plan(&disk, &place, &report, (1, false)).unwrap_err();
+        for error in [
+            as_gaps,
+            repair::loss(&disk, &place, &report, 1).unwrap_err(),
+        ] {
+            assert!(format!("{error:?}").contains(reason), "{error:?}");
+        }
+    }
 }
 
 #[test]

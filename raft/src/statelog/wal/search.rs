@@ -1,0 +1,100 @@
+//! Searches the rest of a file of the write-ahead log after an invalid frame, whose length cannot be trusted.
+
+use std::io;
+use std::ops::Range;
+
+use super::frame::{HEADER_LEN, Header};
+use super::trailer::Trailer;
+use crate::disk::DiskFile;
+
+/// Each step searches this many positions, and reads twice as many bytes. No frame is longer.
+pub(super) const STEP_BYTES: usize = 4 << 20;
+/// Bounds a step through payloads that look like frames. It then goes on for trailers only, which are short.
+const MAX_HASHED_BYTES: usize = 16 * STEP_BYTES;
+
+/// What a file holds from its first invalid frame on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum After {
+    /// Zeros, or frames from before a checkpoint.
+    Nothing,
+    /// A part of one frame.
+    Torn,
+    /// A valid frame at this position, or a trailer which shows that an invalid frame was written whole.
+    Frame(u64),
+}
+
+/// Searches `rest`, which begins with the invalid frame.
+pub(super) fn after(file: &dyn DiskFile, salt: u64, rest: Range<u64>) -> io::Result<After> {
+    let (invalid, mut after) = (rest.start, After::Nothing);
+    for start in rest.clone().step_by(STEP_BYTES) {
+        let length = (rest.end - start).min(2 * STEP_BYTES as u64);
+        let bytes = file.read_to_vec(length as usize, start)?;
+        if start == invalid && begins_without_trailer(&bytes, invalid) {
+            after = After::Torn;
+        }
+        let (mut budget, mut from) = (MAX_HASHED_BYTES, usize::from(start == invalid));
+        while let Some(at) = next_candidate(&bytes, from) {
+            from = at + 1;
+            let (pos, Some((header, body))) = (start + at as u64, frame_in(&bytes[at..])) else {
+                continue;
+            };
+            if header.is_trailer() {
+                let Some(trailer) = Trailer::decode(body, pos)
+                    .filter(|trailer| trailer.frame_pos >= invalid && header.matches(body, salt))
+                else {
+                    continue;
+                };
+                if !(trailer.frame_pos == start
+                    && start == invalid
+                    && trailer.is_torn(&bytes[..at]))
+                {
+                    return Ok(After::Frame(pos));
+                }
+                after = After::Torn;
+            } else if body.len() <= budget && header.begins_well(body) {
+                budget -= body.len();
+                if header.matches(body, salt) {
+                    return Ok(After::Frame(pos));
+                }
+            }
+        }
+    }
+    Ok(after)
+}
+
+/// The first position of this step, from `at` on, whose body length is above 0 and below 16 MiB. This loop sees every byte of a
+/// file at each start, also in unoptimised builds.
+fn next_candidate(bytes: &[u8], mut at: usize) -> Option<usize> {
+    const ZEROS: [u8; 256] = [0; 256];
+    let end = STEP_BYTES.min(bytes.len().saturating_sub(HEADER_LEN));
+    while at < end {
+        if bytes[at + 11] & 0x3f != 0 {
+            at += 1;
+        } else if bytes[at + 8] | bytes[at + 9] | bytes[at + 10] != 0 {
+            return Some(at);
+        } else if bytes[at + 8..].starts_with(&ZEROS) {
+            at += ZEROS.len() - 2;
+        } else {
+            at += 1;
+        }
+    }
+    None
+}
+
+/// The header and the body of the frame that `bytes` seem to begin with.
+fn frame_in(mut bytes: &[u8]) -> Option<(Header, &[u8])> {
+    let header = Header::take(&mut bytes)?;
+    let body = bytes.get(..header.length as usize)?;
+    Some((header, body))
+}
+
+/// Whether the bytes at `pos` begin as a frame does, and no trailer follows. A frame from before a checkpoint still has its trailer.
+fn begins_without_trailer(bytes: &[u8], pos: u64) -> bool {
+    let Some((_, body)) = frame_in(bytes).filter(|(header, body)| header.begins_well(body)) else {
+        return false;
+    };
+    let length = HEADER_LEN + body.len();
+    let next = frame_in(&bytes[length..]).filter(|(header, _)| header.is_trailer());
+    let trailer = next.and_then(|(_, body)| Trailer::decode(body, pos + length as u64));
+    trailer.is_none_or(|trailer| trailer.frame_pos != pos)
+}

@@ -32,7 +32,7 @@ impl Scan {
     ) -> io::Result<Self> {
         let ([salt, copy], mut condition) = header::read(file)?;
         let (mut pos, len, mut valid) = (FIRST_FRAME_POS, file.len()?, Vec::new());
-        let copy_fits = salt != copy && is_valid_at(file, copy, pos)?;
+        let copy_fits = salt != copy && is_valid_at(file, copy, pos..len)?;
         let salt = if copy_fits { copy } else { salt };
         // A lost header leaves a salt that any producer knows, so a payload could pose as a frame.
         let may_search = condition == Condition::Intact || !matches!(salt, 0 | u64::MAX);
@@ -42,12 +42,14 @@ impl Scan {
             let after = may_search.then(|| search::after(file, salt, invalid..len));
             match after.transpose()?.unwrap_or(After::Nothing) {
                 // A running node may have written both frames since the read.
-                After::Frame(_) if invalid != pos && is_valid_at(file, salt, invalid)? => {
-                    pos = invalid;
-                }
+                After::Frame(_) if is_valid_at(file, salt, invalid..len)? => pos = invalid,
                 After::Frame(next) => (pos, condition) = (next, Condition::Damaged),
                 end => {
-                    if condition == Condition::Intact && (lacks_trailer || end == After::Torn) {
+                    if end == After::Unreadable {
+                        condition = Condition::Damaged;
+                    } else if condition == Condition::Intact
+                        && (lacks_trailer || end == After::Torn)
+                    {
                         condition = Condition::Torn;
                     }
                     return Ok(Self {
@@ -104,7 +106,9 @@ fn read_frames(
         let header = Header::take(&mut &header[..]).expect("it is whole");
         let start = pos + HEADER_LEN as u64;
         let end = start + u64::from(header.length);
-        if end > bytes.end || end - start > MAX_UNVERIFIED_BYTES && !is_valid_at(file, salt, pos)? {
+        if end > bytes.end
+            || end - start > MAX_UNVERIFIED_BYTES && !is_valid_at(file, salt, pos..end)?
+        {
             break;
         }
         body.resize(header.length as usize, 0);
@@ -118,14 +122,15 @@ fn read_frames(
     Ok((pos, lacks_trailer))
 }
 
-/// Whether a valid frame or trailer begins at `pos`.
-fn is_valid_at(file: &dyn DiskFile, salt: u64, pos: u64) -> io::Result<bool> {
+/// Whether these bytes begin with a valid frame or trailer.
+fn is_valid_at(file: &dyn DiskFile, salt: u64, bytes: Range<u64>) -> io::Result<bool> {
+    let pos = bytes.start;
     let Some(header) = Header::take(&mut &file.read_to_vec(HEADER_LEN, pos)?[..]) else {
         return Ok(false);
     };
     let start = pos + HEADER_LEN as u64;
     let end = start + u64::from(header.length);
-    Ok(end <= file.len()? && hash(file, start..end, header.seed(salt))? == header.checksum)
+    Ok(end <= bytes.end && hash(file, start..end, header.seed(salt))? == header.checksum)
 }
 
 fn hash(file: &dyn DiskFile, bytes: Range<u64>, seed: u64) -> io::Result<u64> {
@@ -141,16 +146,21 @@ fn hash(file: &dyn DiskFile, bytes: Range<u64>, seed: u64) -> io::Result<u64> {
 mod tests {
     use std::path::Path;
     use std::sync::Arc;
+    use std::sync::atomic::{AtomicU32, Ordering};
 
     use bytes::BufMut;
 
     use super::*;
+    use crate::disk::sim::Call;
     use crate::disk::{Disk, OpenMode, SimDisk};
     use crate::statelog::wal::{UnsyncedWrite, frame::Frame};
 
     /// A file with the salt 7, and a frame for each payload and salt.
     fn file_with(frames: Vec<(Vec<u8>, u64)>, compresses: bool) -> Arc<dyn DiskFile> {
-        let disk = SimDisk::new();
+        file_on(&SimDisk::new(), frames, compresses)
+    }
+
+    fn file_on(disk: &SimDisk, frames: Vec<(Vec<u8>, u64)>, compresses: bool) -> Arc<dyn DiskFile> {
         disk.create_dir_all(Path::new("/data")).unwrap();
         let file = disk
             .open(Path::new("/data/a.wal"), OpenMode::CreateNew)
@@ -219,6 +229,30 @@ mod tests {
             assert_eq!(scan.unwrap().condition, Condition::Damaged, "{length}");
             assert_eq!(found, [700], "{length}");
         }
+    }
+
+    #[test]
+    fn an_unreadable_part_far_behind_the_end_is_damage_and_stops_no_replay() {
+        let disk = SimDisk::new();
+        let file = file_on(&disk, vec![(vec![1; 700], 7)], false);
+        file.set_len(2 * search::STEP_BYTES as u64).unwrap();
+        // Only the second step of the search fails, which is the last read of an undisturbed scan.
+        let (reads, failing) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU32::new(0)));
+        let (count, last) = (Arc::clone(&reads), Arc::clone(&failing));
+        disk.set_fault(Some(Box::new(move |call, _| {
+            let fails = call == Call::Read
+                && count.fetch_add(1, Ordering::Relaxed) + 1 == last.load(Ordering::Relaxed);
+            fails.then(|| io::ErrorKind::Other.into())
+        })));
+        let undisturbed = Scan::of(file.as_ref(), |_, _, _| Ok(())).unwrap();
+        assert_eq!(undisturbed.condition, Condition::Intact);
+        failing.store(reads.swap(0, Ordering::Relaxed), Ordering::Relaxed);
+        let mut writes = 0;
+        let scan = Scan::of(file.as_ref(), |_, _, _| {
+            writes += 1;
+            Ok(())
+        });
+        assert_eq!((scan.unwrap().condition, writes), (Condition::Damaged, 1));
     }
 
     #[test]

@@ -19,6 +19,8 @@ pub(super) enum After {
     Nothing,
     /// A part of one frame.
     Torn,
+    /// No valid frame in the parts that could be read.
+    Unreadable,
     /// A valid frame at this position, or a trailer which shows that an invalid frame was written whole.
     Frame(u64),
 }
@@ -28,7 +30,15 @@ pub(super) fn after(file: &dyn DiskFile, salt: u64, rest: Range<u64>) -> io::Res
     let (invalid, mut after) = (rest.start, After::Nothing);
     for start in rest.clone().step_by(STEP_BYTES) {
         let length = (rest.end - start).min(2 * STEP_BYTES as u64);
-        let bytes = file.read_to_vec(length as usize, start)?;
+        let bytes = match file.read_to_vec(length as usize, start) {
+            // A bad sector far behind the log's end must not keep the node down.
+            Err(error) if start != invalid => {
+                tracing::warn!(%error, pos = start, "a part of the write-ahead log cannot be read");
+                after = After::Unreadable;
+                continue;
+            }
+            read => read?,
+        };
         if start == invalid && begins_without_trailer(&bytes, invalid) {
             after = After::Torn;
         }

@@ -180,9 +180,15 @@ async fn failure_5_of_5_an_upgrade_stops_half_way_goes_back_and_succeeds_under_l
 #[ignore = "needs the released binary"]
 async fn a_downgrade_below_the_version_in_force_writes_nothing_and_a_stranger_to_it_is_not_let_in()
 {
-    let mut cluster = Cluster::start().await;
+    downgrade_from(7).await;
+    downgrade_from(LATEST).await;
+}
+
+async fn downgrade_from(version: u32) {
+    let held = [("IMPRINT_CLUSTER_MAX_VERSION", &*version.to_string())];
+    let mut cluster = Cluster::start_with(&held).await;
     cluster.create_topic(TOPIC, &[]).await;
-    cluster.wait_version(LATEST).await;
+    cluster.wait_version(version).await;
     let mark = cluster.node(3).data_dir.join("version");
     eventually!("the disk is marked", mark.exists()).await;
     cluster.stop(3);
@@ -194,7 +200,7 @@ async fn a_downgrade_below_the_version_in_force_writes_nothing_and_a_stranger_to
     assert_eq!(cluster.wait_exit(3).await, Some(EXIT_DATA_DIR));
     let said = cluster.log_since(3, log);
     assert!(
-        said.contains(&format!("logical version {LATEST}")) && said.contains("newer binary"),
+        said.contains(&format!("logical version {version}")) && said.contains("newer binary"),
         "{said}"
     );
     assert!(
@@ -207,11 +213,19 @@ async fn a_downgrade_below_the_version_in_force_writes_nothing_and_a_stranger_to
     std::fs::remove_file(&mark).expect("it is there");
     let (log, peers_log) = (cluster.log_mark(3), cluster.log_mark(1));
     cluster.start_node(3);
-    assert_eq!(cluster.wait_exit(3).await, Some(EXIT_REFUSED));
-    let reason = format!("the cluster runs logical version {LATEST}, node 3 runs 1 to 2");
-    for (id, since) in [(3, log), (1, peers_log)] {
-        let said = cluster.log_since(id, since);
-        assert!(said.contains(&reason), "node {id}: {said}");
+    let exit = cluster.wait_exit(3).await;
+    if version < 8 {
+        assert_eq!(exit, Some(EXIT_REFUSED));
+        let reason = format!("the cluster runs logical version {version}, node 3 runs 1 to 2");
+        for (id, since) in [(3, log), (1, peers_log)] {
+            let said = cluster.log_since(id, since);
+            assert!(said.contains(&reason), "node {id}: {said}");
+        }
+    } else {
+        // The state log's record of the write-ahead log's format stops it before it asks them.
+        let said = cluster.log_since(3, log);
+        assert_eq!(exit, Some(EXIT_DATA_DIR), "{said}");
+        assert!(said.contains("kind 18"), "{said}");
     }
     std::fs::write(&mark, bytes).expect("put back");
     cluster.use_binary(3, binary());

@@ -45,8 +45,6 @@ use crate::owner::ReplicaOwner;
 struct RecoveryTarget {
     end_offset: u64,
     last_entry: LogPos,
-    /// A majority of voters is suspect, so this replica votes and campaigns anyway.
-    may_vote: bool,
 }
 
 /// Stands for an unknown log position. It compares greater than every real one, so no applied term exceeds it.
@@ -113,7 +111,6 @@ impl SuspectReplicas {
         let tail = RecoveryTarget {
             end_offset,
             last_entry: UNKNOWN_POSITION,
-            may_vote: false,
         };
         let _writing = self.log_ends_at_failure.lock();
         let all = {
@@ -127,12 +124,6 @@ impl SuspectReplicas {
             false => self.failure_description.clone(),
         };
         marker::write(io.disk.as_ref(), &self.path, failed, all)
-    }
-
-    fn allow_voting(&self, group: u64) {
-        if let Some(tail) = self.recovery_targets.lock().get_mut(&group) {
-            tail.may_vote = true;
-        }
     }
 
     /// Removes a replica from the marker, and deletes the marker if none is left. Blocks.
@@ -169,7 +160,6 @@ impl RecoveryTarget {
     const UNKNOWN: RecoveryTarget = RecoveryTarget {
         end_offset: marker::UNKNOWN,
         last_entry: UNKNOWN_POSITION,
-        may_vote: false,
     };
 
     fn is_of_reset(self) -> bool {
@@ -180,7 +170,6 @@ impl RecoveryTarget {
         RecoveryTarget {
             end_offset: self.end_offset.max(other.end_offset),
             last_entry: self.last_entry.max(other.last_entry),
-            may_vote: false,
         }
     }
 
@@ -202,7 +191,6 @@ fn target_from_record(wire: &SuspectTail) -> (u64, RecoveryTarget) {
     let tail = RecoveryTarget {
         end_offset: wire.end_offset,
         last_entry: end,
-        may_vote: false,
     };
     (wire.group, tail)
 }
@@ -224,7 +212,6 @@ impl Groups {
             let now = RecoveryTarget {
                 end_offset: open.journal.next_offset(),
                 last_entry: open.journal.last().unwrap_or_default(),
-                may_vote: false,
             };
             // A replica that is still suspect from an earlier failure must also reach that earlier log end.
             let before = self.suspect_replicas.recovery_target(open.id);
@@ -256,35 +243,30 @@ impl Groups {
             let Some(tail) = self.suspect_replicas.recovery_target(group.id) else {
                 continue;
             };
+            // A replica that is opened again, as after a repair, has lost its vote again.
+            let lacks_vote = group.is_ineligible(IneligibleReason::MayHaveLostEntries);
             if group.has_recovered(tail) {
                 self.clear_suspect(&group).await;
-            } else if !tail.may_vote || group.is_ineligible(IneligibleReason::AwaitsWholeLog) {
+            } else if lacks_vote || group.is_ineligible(IneligibleReason::AwaitsWholeLog) {
                 if group.is_one_of_two_voters(tail) {
-                    self.let_vote(&group, false);
+                    group.let_vote(false);
                 } else if let (true, are_all) = self.suspect_voters(&group).await {
-                    if !tail.may_vote {
+                    if lacks_vote {
                         tracing::warn!(
                             group = group.id,
                             "most replicas are suspect: the longest log may lead"
                         );
                     }
-                    self.let_vote(&group, tail.is_of_reset() && !are_all);
+                    group.let_vote(tail.is_of_reset() && !are_all);
                 }
             }
         }
     }
 
-    fn let_vote(&self, group: &Group, awaits_whole_log: bool) {
-        self.suspect_replicas.allow_voting(group.id);
-        group.set_ineligible(IneligibleReason::AwaitsWholeLog, awaits_whole_log);
-        group.set_ineligible(IneligibleReason::MayHaveLostEntries, false);
-    }
-
     async fn clear_suspect(&self, group: &Group) {
         // Through the owner, so that this can't clear a mark that the replica gets after it has closed.
         self.forget_suspect(group.owner()).await;
-        group.set_ineligible(IneligibleReason::MayHaveLostEntries, false);
-        group.set_ineligible(IneligibleReason::AwaitsWholeLog, false);
+        group.let_vote(false);
         tracing::info!(group = group.id, "the suspect replica has caught up");
     }
 
@@ -327,6 +309,11 @@ impl Groups {
 }
 
 impl Group {
+    fn let_vote(&self, awaits_whole_log: bool) {
+        self.set_ineligible(IneligibleReason::AwaitsWholeLog, awaits_whole_log);
+        self.set_ineligible(IneligibleReason::MayHaveLostEntries, false);
+    }
+
     /// The state log keeps every membership that this replica has acknowledged. Only a reset drops some, and the controller's record
     /// must then agree.
     fn is_one_of_two_voters(&self, tail: RecoveryTarget) -> bool {

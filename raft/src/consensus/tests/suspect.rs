@@ -479,3 +479,35 @@ fn markers_that_are_no_files_are_not_taken_for_missing() {
     assert!(VolumeReplacement::load(&io, dir.path()).is_err());
     assert!(crate::version_mark::load(io.disk.as_ref(), dir.path()).is_err());
 }
+
+/// A repair closes a replica and opens it again.
+#[tokio::test(start_paused = true)]
+async fn a_suspect_majority_votes_again_after_its_replicas_were_reopened() {
+    let disks = disks();
+    let (mut cluster, _) = all_hold_one(&disks).await;
+    for id in [1, 2] {
+        let groups = &cluster.nodes[&id].groups;
+        groups.mark_suspect(None, "a test says so");
+    }
+    for id in 1..=3 {
+        cluster.stop(id).await;
+    }
+    let mut replicas = BTreeMap::new();
+    for id in [1, 2] {
+        cut_marker(&disks[&id]);
+        let io = io_on(&disks[&id]);
+        cluster.restart(id, GroupsConfig::default(), io).await;
+        replicas.insert(id, cluster.open_on(id, GROUP).await);
+    }
+    let has_vote = |group: &Arc<Group>| !group.must_refuse_votes();
+    eventually!("both vote", replicas.values().all(has_vote)).await;
+    for (id, replica) in &mut replicas {
+        let groups = &cluster.nodes[id].groups;
+        let reopened = groups.reopen_after(replica, async |_| Ok(())).await;
+        reopened.expect("its files are whole");
+        *replica = groups.get(GROUP).expect("opened again");
+        assert!(replica.must_refuse_votes());
+    }
+    elected(&replicas).await;
+    write(&replicas, b"after").await;
+}

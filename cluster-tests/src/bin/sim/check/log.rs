@@ -66,6 +66,8 @@ pub struct Log {
     pub delivered: BTreeSet<u64>,
     /// The node and the base offset of each batch with a flipped bit.
     pub flips: BTreeSet<(Host, u64)>,
+    /// The batches above the end that a majority had synced when a volume was erased.
+    were_on_majority: Vec<Bytes>,
     /// Bytes of the log before each batch boundary.
     positions: BTreeMap<u64, usize>,
     messages: Messages,
@@ -98,6 +100,7 @@ impl Log {
             trim_acknowledged: 0,
             delivered: BTreeSet::new(),
             flips: BTreeSet::new(),
+            were_on_majority: Vec::new(),
             positions: BTreeMap::from([(0, 0)]),
             messages: Messages::new(max_producers, delete_retention.is_some()),
             acknowledged_somewhere: Vec::new(),
@@ -229,16 +232,7 @@ impl Log {
     /// Adds the next batch, if a majority has synced it.
     fn grow(&mut self) -> bool {
         let (partition, offset) = (&self.partition, self.end());
-        let copies = self
-            .voters
-            .keys()
-            .filter_map(|host| self.on_disk(*host, offset));
-        let copies: Vec<Bytes> = copies.map(|copy| copy.bytes).collect();
-        let on_majority =
-            |bytes: &&Bytes| copies.iter().filter(|copy| copy == bytes).count() >= self.quorum;
-        // During a move, a deposed leader and a learner can hold as many copies of a batch that was never committed. It is the older.
-        let stamp = |bytes: &&Bytes| self.verified(Bytes::clone(bytes)).base_timestamp();
-        let Some(bytes) = copies.iter().filter(on_majority).max_by_key(stamp) else {
+        let Some(bytes) = self.on_majority(offset) else {
             return false;
         };
         let batch = self.verified(bytes.clone());
@@ -256,6 +250,34 @@ impl Log {
             .insert(batch.next_offset(), self.positions[&offset] + bytes.len());
         self.batches.push(batch);
         true
+    }
+
+    /// The batch at `offset` that a majority has synced, counting the copies on a volume that was erased since.
+    fn on_majority(&self, offset: u64) -> Option<Bytes> {
+        let copies = self
+            .voters
+            .keys()
+            .filter_map(|host| self.on_disk(*host, offset));
+        let copies: Vec<Bytes> = copies.map(|copy| copy.bytes).collect();
+        let on_majority = |bytes: &&Bytes| {
+            copies.iter().filter(|copy| copy == bytes).count() >= self.quorum
+                || self.were_on_majority.contains(bytes)
+        };
+        // During a move, a deposed leader and a learner can hold as many copies of a batch that was never committed. It is the older.
+        let stamp = |bytes: &&Bytes| self.verified(Bytes::clone(bytes)).base_timestamp();
+        copies.iter().filter(on_majority).max_by_key(stamp).cloned()
+    }
+
+    /// Call before a volume is erased. A batch may be committed although nobody has said so yet, as when damage delays its apply.
+    pub fn remember_majorities(&mut self) {
+        let (committed, mut offset) = (self.positions.clone(), self.end());
+        while let Some(bytes) = self.on_majority(offset) {
+            let end = self.positions[&offset] + bytes.len();
+            offset = self.verified(bytes.clone()).next_offset();
+            self.positions.insert(offset, end);
+            self.were_on_majority.push(bytes);
+        }
+        self.positions = committed;
     }
 
     fn on_disk(&self, host: Host, offset: u64) -> Option<StoredBatch> {

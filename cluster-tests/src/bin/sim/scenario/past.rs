@@ -122,6 +122,16 @@ impl Scenario {
         }
     }
 
+    /// Erases the volume of a node that is down, and lets it start.
+    pub(super) fn start_on_new_volume(&mut self, host: Host) {
+        for log in self.shared.model.borrow_mut().logs.values_mut() {
+            log.remember_majorities();
+        }
+        self.world.machine(host).drive.erase();
+        self.observer.forget(host);
+        self.world.machine(host).allow_start();
+    }
+
     /// The other nodes keep running, with all that they remember of this one.
     fn replace_node(&mut self, host: Host, rng: &Rng) {
         note!("{host} loses its volume");
@@ -130,9 +140,7 @@ impl Scenario {
         self.finish("a volume is not retired", |actor| {
             past::retire_volume(actor, host)
         });
-        self.world.machine(host).drive.erase();
-        self.observer.forget(host);
-        self.world.machine(host).allow_start();
+        self.start_on_new_volume(host);
         self.wait(Liveness, now() + PATIENCE, |world, model| {
             let down = world.machine_of(host).down_groups();
             let renews =

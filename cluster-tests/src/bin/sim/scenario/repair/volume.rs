@@ -19,6 +19,7 @@ pub(super) struct VolumeLoss {
 
 enum Stage {
     Planned { at: Millis },
+    Stopping,
     Retiring(Task),
     Joining,
     Replaced,
@@ -61,15 +62,15 @@ impl VolumeLoss {
                 note!("{host} loses its volume");
                 let how = rng.pick(&[Stop::Kill, power_loss(rng)]);
                 scenario.world.machine(host).stop(how);
+                self.stage = Stage::Stopping;
+            }
+            // A node that learns of its retirement exits, which only an I/O error may cause here.
+            Stage::Stopping if !scenario.world.machine_of(host).is_running() => {
                 let retire = past::retire_volume(scenario.actor(), host);
                 self.stage = Stage::Retiring(scenario.world.spawn_client(retire));
             }
-            Stage::Retiring(task)
-                if task.is_finished() && !scenario.world.machine_of(host).is_running() =>
-            {
-                scenario.world.machine(host).drive.erase();
-                scenario.observer.forget(host);
-                scenario.world.machine(host).allow_start();
+            Stage::Retiring(task) if task.is_finished() => {
+                scenario.start_on_new_volume(host);
                 scenario.shared.model.borrow_mut().hits.doomed = None;
                 self.stage = Stage::Joining;
             }

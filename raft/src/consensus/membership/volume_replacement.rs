@@ -327,17 +327,30 @@ impl Groups {
             return;
         }
         self.ask_voters_for_terms().await;
-        let begun = self.all().into_iter();
-        let brought: Vec<Arc<Group>> = begun
-            .filter(|group| match self.volume_replacement.stage(group.id) {
-                ReplacementStage::CatchingUp(voted) => group.has_applied_term_above(voted),
-                _ => false,
-            })
-            .collect();
-        if brought.is_empty() {
+        self.record_caught_up().await;
+        // The marker decides, since a repair may have opened a replica again while it was written.
+        let is_done = |group: &Group| {
+            group.is_renewing() && !self.volume_replacement.is_pending_for(group.id)
+        };
+        for group in self.all().into_iter().filter(|group| is_done(group)) {
+            group.set_ineligible(IneligibleReason::ReplacedVolume, false);
+            tracing::info!(
+                group = group.id,
+                "the replica on the new volume has caught up"
+            );
+        }
+    }
+
+    async fn record_caught_up(self: &Arc<Self>) {
+        let open = self.all().into_iter();
+        let caught_up = open.filter(|group| match self.volume_replacement.stage(group.id) {
+            ReplacementStage::CatchingUp(voted) => group.has_applied_term_above(voted),
+            _ => false,
+        });
+        let ids = Vec::from_iter(caught_up.map(|group| group.id));
+        if ids.is_empty() {
             return;
         }
-        let ids: Vec<u64> = brought.iter().map(|group| group.id).collect();
         let changed = self
             .update_replacement_progress(move |marker| {
                 for id in ids {
@@ -348,14 +361,6 @@ impl Groups {
             .await;
         if let Err(error) = changed {
             tracing::warn!(%error, "the marker of the new volume could not be updated; retrying");
-            return;
-        }
-        for group in brought {
-            group.set_ineligible(IneligibleReason::ReplacedVolume, false);
-            tracing::info!(
-                group = group.id,
-                "the replica on the new volume has caught up"
-            );
         }
     }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use super::super::integrity::eligibility::IneligibleReason;
 use super::super::{Group, GroupsConfig, OpenGroupError};
 use super::cluster::{TestCluster, all_commit, batch, deadline, elected, io_on, leader};
 use crate::disk::sim::{Call, Loss};
@@ -153,6 +154,18 @@ async fn a_wiped_replica_takes_a_later_term_and_is_brought_on() {
     world.stop(wiped).await;
     world.start_again(wiped).await;
     assert!(world.replicas[&wiped].may_lead());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_was_reopened_while_its_end_was_recorded_is_brought_on() {
+    let mut world = World::start(3).await;
+    world.write(b"before").await;
+    let wiped = world.follower();
+    world.lose_volume(wiped).await;
+    world.wait_brought_on(wiped, 1).await;
+    // As `restrict_if_replaced` leaves a replica that opens just before the marker changes.
+    world.replicas[&wiped].set_ineligible(IneligibleReason::ReplacedVolume, true);
+    world.wait_brought_on(wiped, 1).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -14,6 +14,8 @@ use super::search::{self, After};
 use crate::disk::{self, DiskFile};
 
 const READ_AHEAD_BYTES: usize = 256 << 10;
+/// A header, and enough of the body for [`Header::begins_well`].
+const PEEKED_BYTES: usize = 64;
 /// A longer body is verified before it gets memory, since the length after the last frame is arbitrary.
 const MAX_UNVERIFIED_BYTES: u64 = 2 << 20;
 
@@ -124,12 +126,16 @@ fn read_frames(
 
 /// Whether these bytes begin with a valid frame or trailer.
 fn is_valid_at(file: &dyn DiskFile, salt: u64, bytes: Range<u64>) -> io::Result<bool> {
-    let pos = bytes.start;
-    let Some(header) = Header::take(&mut &file.read_to_vec(HEADER_LEN, pos)?[..]) else {
+    let mut first = &file.read_to_vec(PEEKED_BYTES, bytes.start)?[..];
+    let Some(header) = Header::take(&mut first) else {
         return Ok(false);
     };
-    let start = pos + HEADER_LEN as u64;
+    let start = bytes.start + HEADER_LEN as u64;
     let end = start + u64::from(header.length);
+    // An arbitrary length must not lead to a bad sector far behind the log's end.
+    if end - start > MAX_UNVERIFIED_BYTES && !header.begins_well(first) {
+        return Ok(false);
+    }
     Ok(end <= bytes.end && hash(file, start..end, header.seed(salt))? == header.checksum)
 }
 
@@ -253,6 +259,21 @@ mod tests {
             Ok(())
         });
         assert_eq!((scan.unwrap().condition, writes), (Condition::Damaged, 1));
+    }
+
+    #[test]
+    fn a_long_length_in_old_bytes_is_not_followed() {
+        let disk = SimDisk::new();
+        let file = file_on(&disk, Vec::new(), false);
+        let (old, len) = ((7_u32 << 20).to_le_bytes(), 8 << 20);
+        file.set_len(len).unwrap();
+        file.write_all_at(&[&old], FIRST_FRAME_POS + 8).unwrap();
+        let reads = AtomicU32::new(0);
+        disk.set_fault(Some(Box::new(move |call, _| {
+            let fails = call == Call::Read && reads.fetch_add(1, Ordering::Relaxed) > 0;
+            fails.then(|| io::ErrorKind::Other.into())
+        })));
+        assert!(!is_valid_at(file.as_ref(), 7, FIRST_FRAME_POS..len).unwrap());
     }
 
     #[test]

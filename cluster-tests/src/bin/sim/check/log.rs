@@ -66,8 +66,8 @@ pub struct Log {
     pub delivered: BTreeSet<u64>,
     /// The node and the base offset of each batch with a flipped bit.
     pub flips: BTreeSet<(Host, u64)>,
-    /// The batches above the end that a majority had synced when a volume was erased.
-    were_on_majority: Vec<Bytes>,
+    /// An erased volume's copies of the batches above the end that a majority had synced by then.
+    erased_copies: Vec<Bytes>,
     /// Bytes of the log before each batch boundary.
     positions: BTreeMap<u64, usize>,
     messages: Messages,
@@ -100,7 +100,7 @@ impl Log {
             trim_acknowledged: 0,
             delivered: BTreeSet::new(),
             flips: BTreeSet::new(),
-            were_on_majority: Vec::new(),
+            erased_copies: Vec::new(),
             positions: BTreeMap::from([(0, 0)]),
             messages: Messages::new(max_producers, delete_retention.is_some()),
             acknowledged_somewhere: Vec::new(),
@@ -260,22 +260,23 @@ impl Log {
             .filter_map(|host| self.on_disk(*host, offset));
         let copies: Vec<Bytes> = copies.map(|copy| copy.bytes).collect();
         let on_majority = |bytes: &&Bytes| {
-            copies.iter().filter(|copy| copy == bytes).count() >= self.quorum
-                || self.were_on_majority.contains(bytes)
+            let all = copies.iter().chain(&self.erased_copies);
+            all.filter(|copy| copy == bytes).count() >= self.quorum
         };
         // During a move, a deposed leader and a learner can hold as many copies of a batch that was never committed. It is the older.
         let stamp = |bytes: &&Bytes| self.verified(Bytes::clone(bytes)).base_timestamp();
         copies.iter().filter(on_majority).max_by_key(stamp).cloned()
     }
 
-    /// Call before a volume is erased. A batch may be committed although nobody has said so yet, as when damage delays its apply.
-    pub fn remember_majorities(&mut self) {
+    /// Call before this node's volume is erased. A batch may be committed although nobody has said so yet, as when damage delays its apply.
+    pub fn remember_copies_of(&mut self, host: Host) {
         let (committed, mut offset) = (self.positions.clone(), self.end());
         while let Some(bytes) = self.on_majority(offset) {
             let end = self.positions[&offset] + bytes.len();
-            offset = self.verified(bytes.clone()).next_offset();
+            let own = self.on_disk(host, offset).map(|copy| copy.bytes);
+            self.erased_copies.extend(own.filter(|own| *own == bytes));
+            offset = self.verified(bytes).next_offset();
             self.positions.insert(offset, end);
-            self.were_on_majority.push(bytes);
         }
         self.positions = committed;
     }

@@ -124,8 +124,9 @@ impl Scenario {
 
     /// Erases the volume of a node that is down, and lets it start.
     pub(super) fn start_on_new_volume(&mut self, host: Host) {
+        assert!(!self.world.machine_of(host).is_running());
         for log in self.shared.model.borrow_mut().logs.values_mut() {
-            log.remember_majorities();
+            log.remember_copies_of(host);
         }
         self.world.machine(host).drive.erase();
         self.observer.forget(host);

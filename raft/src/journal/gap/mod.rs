@@ -126,13 +126,15 @@ impl LogFiles<'_> {
         let digest = SealedDigest::read(self.disk, self.cluster, &path, of)?.filter(|_| is_closed);
         let (remains, records) = (self.scan_remains(segment)?, self.index_records(name));
         let (mut gaps, mut holes) = (Vec::new(), Vec::new());
+        let known_len = match is_closed {
+            true => Some(digest.map_or(remains.file_len, |digest| digest.bytes)),
+            // Without a clean stop, only the damaged headers tell the last batch's length and span.
+            false => (self.state.clean)
+                .filter(|it| (it.segment, it.next_offset) == (name.base_offset, segment.end_offset))
+                .map(|clean| clean.len),
+        };
         for hole in &remains.holes {
-            let closed_len = digest.map(|digest| digest.bytes);
-            let closed_len = closed_len.or(is_closed.then_some(remains.file_len));
-            let to_byte = hole
-                .to_byte
-                .or(closed_len)
-                .filter(|to| *to > hole.from_byte);
+            let to_byte = hole.to_byte.or(known_len).filter(|to| *to > hole.from_byte);
             // No batch follows a hole at the end of the active segment, so only the state log says where it ends.
             let end = hole.to_byte.map_or(segment.end_offset, |_| hole.to_offset);
             let offsets = hole.from_offset..end;

@@ -121,6 +121,20 @@ fn one_bad_byte_anywhere_costs_one_batch_and_no_segment_changes_its_length() {
 }
 
 #[test]
+fn after_a_clean_stop_the_last_batchs_damaged_header_decides_neither_its_offsets_nor_its_length() {
+    // The length, the count, and the first frame's span.
+    for (field, bit) in [(34, 16), (48, 4), (48, 64), (280, 4), (281, 1)] {
+        let disk = written();
+        let (batch, path, start) = stored(&disk, &data()).pop().unwrap();
+        let flip = |bytes: &mut Vec<u8>| bytes[start as usize + field] ^= bit;
+        disk.rewrite(&path, flip).unwrap();
+        assert_eq!(offsets(&give_up_all(&disk)), [span(&batch)], "byte {field}");
+        let (stand_in, ..) = stored(&disk, &data()).pop().unwrap();
+        assert_eq!(stand_in.len(), batch.len(), "byte {field}");
+    }
+}
+
+#[test]
 fn zeroed_bytes_cost_the_batches_that_they_touch() {
     for seed in 0..40 {
         let (disk, mut draw) = (written(), Draw(seed));

@@ -3,6 +3,7 @@
 use crate::{console::post, kafka::Broker};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use imprint_client::{NewTopic, v1};
+use imprint_corpus::eventually;
 use serde_json::{Value, json};
 use std::time::Instant;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -177,7 +178,7 @@ async fn versions_are_registered_read_and_deleted_as_clients_expect() {
                 none.clone(),
                 json!([1, 2, 3]),
             ),
-            ("GET /schemas/ids/2", none.clone(), code(40403)),
+            ("GET /schemas/ids/2/subjects", none.clone(), code(40403)),
             (
                 "POST /subjects/a%2Fb/versions",
                 second,
@@ -209,6 +210,9 @@ async fn versions_are_registered_read_and_deleted_as_clients_expect() {
         ],
     )
     .await;
+    // A known id is served from the node's own replica, which may lag.
+    let by_id = || call(&broker, "GET /schemas/ids/2", Value::Null);
+    eventually!("the id is gone", by_id().await["error_code"] == 40403).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,7 +16,7 @@ use super::give_up::{
 use crate::consensus::snapshot::{NEWEST_FILE_NAME, PREVIOUS_FILE_NAME};
 use crate::consensus::types::log_pos;
 use crate::datadir::identity;
-use crate::disk::{ClusterMark, Disk, Io, OpenMode, remove_if_there};
+use crate::disk::{ClusterMark, Disk, Io, OpenMode, ignore_media_error, remove_if_there};
 use crate::journal::gap::{DamagedSegment, LogFiles};
 use crate::journal::integrity::damage::{DamageKind, DamageMap, Sidecar};
 use crate::journal::position_resolver::PositionResolver;
@@ -218,8 +218,10 @@ impl Gaps {
 
 /// Whether the last batch lacks only its zeros.
 fn ends_cut_short(disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
-    let last = SegmentName::list(disk, dir)?.pop();
-    let file = last.and_then(|name| disk.open(&dir.join(name.file_name()), OpenMode::Read).ok());
+    let Some(last) = SegmentName::list(disk, dir)?.pop() else {
+        return Ok(false);
+    };
+    let file = ignore_media_error(disk.open(&dir.join(last.file_name()), OpenMode::Read))?;
     let cut_short = file.map(|file| cut_short_batch(&*file, 0)).transpose()?;
     Ok(cut_short.flatten().is_some())
 }

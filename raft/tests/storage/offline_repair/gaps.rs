@@ -2,9 +2,10 @@
 
 use std::ops::Range;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use imprint_proto::batch::StampedBatch;
-use imprint_raft::disk::sim::Loss;
+use imprint_raft::disk::sim::{Call, Loss};
 use imprint_raft::disk::{Disk, OpenMode, SimDisk};
 use imprint_raft::journal::{Journal, Mend, RepairBatch, Rescue, StateLog, StoredEntry};
 use imprint_raft::offline::repair::{Gap, Gaps, MarkerOutcome};
@@ -132,6 +133,21 @@ fn after_a_clean_stop_the_last_batchs_damaged_header_decides_neither_its_offsets
         let (stand_in, ..) = stored(&disk, &data()).pop().unwrap();
         assert_eq!(stand_in.len(), batch.len(), "byte {field}");
     }
+}
+
+#[test]
+fn nothing_is_given_up_if_the_last_segment_fails_to_open_for_a_moment() {
+    let disk = written();
+    let (_, last, start) = stored(&disk, &data()).pop().unwrap();
+    disk.rot(&last, start + 100).unwrap();
+    let (report, has_failed) = (look(&disk), AtomicBool::new(false));
+    disk.set_fault(Some(Box::new(move |call, path| {
+        let fails = call == Call::Open && path == last && !has_failed.swap(true, Ordering::Relaxed);
+        fails.then(|| std::io::Error::other("too many open files"))
+    })));
+    let error = Gaps::plan(&disk, &place(), &report, (GROUP, false)).unwrap_err();
+    assert!(format!("{error:?}").contains("too many open files"));
+    assert_eq!(plan(&disk).gaps.len(), 1);
 }
 
 #[test]

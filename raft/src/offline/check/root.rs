@@ -31,7 +31,7 @@ const MAKE_READABLE: &str =
     "make a.wal and b.wal readable: the node does not start until it has replayed them";
 const REPLAY_INTACT: &str = "start the node: it replays the intact frames, and fetches the rest from other replicas; a partition without any may then need `imprint log repair --give-up`";
 const OTHERS_FIRST: &str =
-    "if the disk is in doubt, start this node after the others, so that their logs count";
+    "if the disk is in doubt, let the other nodes elect their leaders before you start this one";
 
 const REPLACE_AGAIN: &str =
     "restore the file from a backup, or replace the volume again: `imprint member replace`";
@@ -254,7 +254,7 @@ impl Checker<'_> {
             let item = Item::new("write-ahead log", None, &path, Verdict::Damaged, found);
             self.items.push(item.todo(REPLAY_INTACT));
         }
-        for name in self.wal.conditions.torn(&self.history_marks) {
+        for name in self.wal.conditions.torn() {
             let path = self.data.join(STATE).join(name);
             let found = "its last frame is incomplete: a crash during its write, or damage that may have cost the last batches";
             let item = Item::new("write-ahead log", None, &path, Verdict::Note, found);

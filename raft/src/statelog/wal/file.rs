@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-use super::frame::{Frame, HEADER_LEN};
+use super::frame::{Frame, HEADER_LEN, end_marker};
 use super::header::{self, FIRST_FRAME_POS, HEADER_BYTES};
 use super::{UnsyncedWrite, sync_together};
 use crate::disk::{self, Disk, DiskFile, Io, OpenMode, is_no_space};
@@ -87,7 +87,7 @@ impl WalFile {
         let start = self.free_range.start;
         let trailer = frame.finish(self.salt, start);
         let end = start + frame.len() + trailer.len() as u64;
-        let fits = end + saved_bytes <= self.free_range.end;
+        let fits = end + HEADER_LEN as u64 + saved_bytes <= self.free_range.end;
         let Some(file) = self.file.as_ref().filter(|_| fits) else {
             return Ok(false);
         };
@@ -103,7 +103,8 @@ impl WalFile {
                 start: in_file(bytes.start),
                 end: in_file(bytes.end),
             }));
-        match file.write_all_at(&[frame.bytes(), &trailer], start) {
+        let marker = end_marker(self.salt, end);
+        match file.write_all_at(&[frame.bytes(), &trailer, &marker], start) {
             Err(error) if is_no_space(&error) => return Ok(false),
             written => written?,
         }
@@ -114,8 +115,13 @@ impl WalFile {
         Ok(true)
     }
 
+    /// The position after the end marker.
+    fn live_end(&self) -> u64 {
+        self.free_range.start + HEADER_LEN as u64
+    }
+
     fn forget_overwritten(&mut self) {
-        let live_end = self.free_range.start;
+        let live_end = self.live_end();
         self.old_places
             .retain(|place| u64::from(place.end) > live_end);
     }
@@ -124,7 +130,7 @@ impl WalFile {
     /// crash here is harmless.
     pub fn zero_old_writes(&mut self, groups: &BTreeSet<u64>) -> io::Result<()> {
         self.forget_overwritten();
-        let live_end = self.free_range.start;
+        let live_end = self.live_end();
         let doomed = self
             .old_places
             .iter()
@@ -132,10 +138,6 @@ impl WalFile {
         let mut ranges = Vec::from_iter(
             doomed.map(|place| live_end.max(place.start.into())..u64::from(place.end)),
         );
-        if !ranges.is_empty() {
-            // An old frame that begins here and loses its trailer would look like a torn write.
-            ranges.push(live_end..self.len().min(live_end + HEADER_LEN as u64));
-        }
         ranges.sort_unstable_by_key(|range| range.start);
         ranges.dedup_by(|next, range| {
             let is_close = next.start <= range.end + MAX_ZEROED_GAP;
@@ -205,6 +207,9 @@ impl WalFile {
             return Err(io::ErrorKind::StorageFull.into());
         }
         header::write(file.as_ref(), salt, bytes)?;
+        // Only once the new salt is durable: under the old one, the marker would look like damage to the first frame.
+        file.write_all_at(&[&end_marker(salt, FIRST_FRAME_POS)], FIRST_FRAME_POS)?;
+        file.sync_data()?;
         self.forget_overwritten();
         self.old_places.append(&mut self.places);
         self.saved_bytes = 0;

@@ -112,6 +112,13 @@ impl Frame {
     }
 }
 
+/// The bytes that follow the last frame, until the next one replaces them. Their length field is 0, and they are no valid frame.
+pub(super) fn end_marker(salt: u64, pos: u64) -> [u8; HEADER_LEN] {
+    let mut marker = [0; HEADER_LEN];
+    (&mut marker[..]).put_u64_le(xxh3_64_with_seed(&pos.to_le_bytes(), salt));
+    marker
+}
+
 fn fill_header(frame: &mut [u8], salt: u64, flag: u32) {
     let (mut header, body) = frame.split_at_mut(HEADER_LEN);
     header.put_u64_le(xxh3_64_with_seed(body, seed(salt, flag)));

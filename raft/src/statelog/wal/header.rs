@@ -16,7 +16,7 @@ pub(super) const FIRST_FRAME_POS: u64 = 4096;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition {
     Intact,
-    /// The last frame or its trailer is incomplete. Before logical version 8 that means nothing, since no frame has a trailer.
+    /// The last write is incomplete, or damaged so that it looks incomplete.
     Torn,
     /// The file is missing, or has no header as this release writes it. Only before logical version 8 is that no damage.
     Unproven,

@@ -47,9 +47,8 @@ impl Conditions {
     }
 
     /// The names of the files whose last frame is incomplete.
-    pub fn torn(&self, marks: &HistoryMarks) -> Vec<&'static str> {
-        let has_trailers = marks.contains(&WAL_OF_VERSION_8);
-        let torn = (self.0.iter()).filter(|(_, it)| has_trailers && *it == Condition::Torn);
+    pub fn torn(&self) -> Vec<&'static str> {
+        let torn = self.0.iter().filter(|(_, it)| *it == Condition::Torn);
         torn.map(|(name, _)| *name).collect()
     }
 }
@@ -220,7 +219,7 @@ fn replay_and_empty(
     }
     let groups = dependent_groups(state);
     if !groups.is_empty() {
-        for name in conditions.torn(marks) {
+        for name in conditions.torn() {
             tracing::warn!(path = %dir.join(name).display(), "the write-ahead log ends in an incomplete frame; a crash during a write is harmless, but damage there may have cost this node its last batches");
         }
         for name in conditions.damaged(marks) {

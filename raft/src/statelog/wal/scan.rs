@@ -1,14 +1,14 @@
 //! Finds the valid frames of a file of the write-ahead log, and tells its end from damage.
 //!
 //! A frame is synced before the next one is written. So an invalid frame is the log's end, unless a valid one follows it, or its
-//! trailer shows that it was written whole.
+//! trailer shows that it was written whole. Each write closes with an end marker, so a log that ends without one may have lost a frame.
 
 use std::io::{self, BufReader, Read};
 use std::ops::Range;
 
 use xxhash_rust::xxh3::Xxh3;
 
-use super::frame::{HEADER_LEN, Header};
+use super::frame::{HEADER_LEN, Header, end_marker};
 use super::header::{self, Condition, FIRST_FRAME_POS};
 use super::search::{self, After};
 use crate::disk::{self, DiskFile};
@@ -39,7 +39,7 @@ impl Scan {
         // A lost header leaves a salt that any producer knows, so a payload could pose as a frame.
         let may_search = condition == Condition::Intact || !matches!(salt, 0 | u64::MAX);
         loop {
-            let (invalid, lacks_trailer) = read_frames(file, salt, pos..len, &mut each)?;
+            let (invalid, lacks_marker) = read_frames(file, salt, pos..len, &mut each)?;
             valid.push(pos..invalid);
             let after = may_search.then(|| search::after(file, salt, invalid..len));
             match after.transpose()?.unwrap_or(After::Nothing) {
@@ -49,8 +49,7 @@ impl Scan {
                 end => {
                     if end == After::Unreadable {
                         condition = Condition::Damaged;
-                    } else if condition == Condition::Intact
-                        && (lacks_trailer || end == After::Torn)
+                    } else if condition == Condition::Intact && (lacks_marker || end == After::Torn)
                     {
                         condition = Condition::Torn;
                     }
@@ -92,36 +91,39 @@ impl Read for Sequential<'_> {
     }
 }
 
-/// Calls `each` for the writes in these bytes. Returns the position of the first invalid frame, and whether a frame
-/// without a trailer ends there.
+/// Calls `each` for the writes in these bytes. Returns the position of the first invalid frame, and whether that is
+/// neither the end marker nor the end of `bytes`.
 fn read_frames(
     file: &dyn DiskFile,
     salt: u64,
     bytes: Range<u64>,
     mut each: impl FnMut(&str, u64, &[u8]) -> io::Result<()>,
 ) -> io::Result<(u64, bool)> {
-    let (mut pos, mut lacks_trailer) = (bytes.start, false);
+    let mut pos = bytes.start;
     let mut reader = BufReader::with_capacity(READ_AHEAD_BYTES, Sequential { file, pos });
     let (mut header, mut body, mut plain) = ([0; HEADER_LEN], Vec::new(), Vec::new());
     while pos + HEADER_LEN as u64 <= bytes.end {
         reader.read_exact(&mut header)?;
+        if header == end_marker(salt, pos) {
+            break;
+        }
         let header = Header::take(&mut &header[..]).expect("it is whole");
         let start = pos + HEADER_LEN as u64;
         let end = start + u64::from(header.length);
         if end > bytes.end
             || end - start > MAX_UNVERIFIED_BYTES && !is_valid_at(file, salt, pos..end)?
         {
-            break;
+            return Ok((pos, true));
         }
         body.resize(header.length as usize, 0);
         reader.read_exact(&mut body)?;
         if !header.matches(&body, salt) {
-            break;
+            return Ok((pos, true));
         }
         header.for_each_write(&body, &mut plain, &mut each)?;
-        (pos, lacks_trailer) = (end, !header.is_trailer());
+        pos = end;
     }
-    Ok((pos, lacks_trailer))
+    Ok((pos, false))
 }
 
 /// Whether these bytes begin with a valid frame or trailer.
@@ -161,7 +163,7 @@ mod tests {
     use crate::disk::{Disk, OpenMode, SimDisk};
     use crate::statelog::wal::{UnsyncedWrite, frame::Frame};
 
-    /// A file with the salt 7, and a frame for each payload and salt.
+    /// A file with the salt 7, and a frame for each payload and salt. The end marker follows the last frame with that salt.
     fn file_with(frames: Vec<(Vec<u8>, u64)>, compresses: bool) -> Arc<dyn DiskFile> {
         file_on(&SimDisk::new(), frames, compresses)
     }
@@ -172,7 +174,7 @@ mod tests {
             .open(Path::new("/data/a.wal"), OpenMode::CreateNew)
             .unwrap();
         header::write(file.as_ref(), 7, 0).unwrap();
-        let mut pos = FIRST_FRAME_POS;
+        let (mut pos, mut end) = (FIRST_FRAME_POS, FIRST_FRAME_POS);
         for (payload, salt) in frames {
             let (mut frame, length) = (Frame::new(), payload.len());
             let write = UnsyncedWrite {
@@ -191,7 +193,11 @@ mod tests {
             let trailer = frame.finish(salt, pos);
             file.write_all_at(&[frame.bytes(), &trailer], pos).unwrap();
             pos += frame.len() + trailer.len() as u64;
+            if salt == 7 {
+                end = pos;
+            }
         }
+        file.write_all_at(&[&end_marker(7, end)], end).unwrap();
         file
     }
 
@@ -213,6 +219,23 @@ mod tests {
         scan.repeat(file.as_ref(), &mut each).unwrap();
         assert_eq!(lengths, [0, long, 9000, 5].repeat(2));
         assert_eq!(scan.condition, Condition::Intact);
+    }
+
+    #[test]
+    fn a_last_frame_that_is_damaged_with_its_trailer_is_never_intact() {
+        for length in [5, 700] {
+            let file = file_with(vec![(vec![1; length], 7)], false);
+            let written = file.read_to_vec(1000, FIRST_FRAME_POS).unwrap();
+            let frame = HEADER_LEN + 24 + length;
+            let trailer = frame..written.len() - HEADER_LEN;
+            for (one, other) in (0..frame).zip(trailer.cycle()) {
+                let mut found = written.clone();
+                (found[one], found[other]) = (!found[one], !found[other]);
+                file.write_all_at(&[&found], FIRST_FRAME_POS).unwrap();
+                let scan = Scan::of(file.as_ref(), |_, _, _| panic!("no frame is valid"));
+                assert_eq!(scan.unwrap().condition, Condition::Torn, "{one}, {other}");
+            }
+        }
     }
 
     #[test]
@@ -279,7 +302,7 @@ mod tests {
     #[test]
     fn a_lost_header_lets_no_payload_pose_as_a_frame() {
         for (fill, salt) in [(0, 0), (0xff, u64::MAX)] {
-            let forged = file_with(vec![(vec![1; 10], salt)], false);
+            let forged = file_with(vec![(vec![1; 10], salt); 2], false);
             let forged = forged.read_to_vec(200, FIRST_FRAME_POS).unwrap();
             let file = file_with(vec![(forged, 7)], false);
             file.write_all_at(&[&[fill; 512]], 0).unwrap();

@@ -15,9 +15,9 @@ const MAX_HASHED_BYTES: usize = 16 * STEP_BYTES;
 /// What a file holds from its first invalid frame on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum After {
-    /// Zeros, or frames from before a checkpoint.
+    /// No valid frame or trailer.
     Nothing,
-    /// A part of one frame.
+    /// The trailer of the invalid frame, which shows that a sector of it was not written.
     Torn,
     /// No valid frame in the parts that could be read.
     Unreadable,
@@ -39,9 +39,6 @@ pub(super) fn after(file: &dyn DiskFile, salt: u64, rest: Range<u64>) -> io::Res
             }
             read => read?,
         };
-        if start == invalid && begins_without_trailer(&bytes, invalid) {
-            after = After::Torn;
-        }
         let (mut budget, mut from) = (MAX_HASHED_BYTES, usize::from(start == invalid));
         while let Some(at) = next_candidate(&bytes, from) {
             from = at + 1;
@@ -49,18 +46,15 @@ pub(super) fn after(file: &dyn DiskFile, salt: u64, rest: Range<u64>) -> io::Res
                 continue;
             };
             if header.is_trailer() {
-                let Some(trailer) = Trailer::decode(body, pos)
-                    .filter(|trailer| trailer.frame_pos >= invalid && header.matches(body, salt))
-                else {
-                    continue;
-                };
-                if !(trailer.frame_pos == start
-                    && start == invalid
-                    && trailer.is_torn(&bytes[..at]))
-                {
-                    return Ok(After::Frame(pos));
+                let is_valid = |it: &Trailer| it.frame_pos >= invalid && header.matches(body, salt);
+                let is_of_invalid = |it: &Trailer| start == invalid && it.frame_pos == invalid;
+                match Trailer::decode(body, pos).filter(is_valid) {
+                    Some(it) if is_of_invalid(&it) && it.is_torn(&bytes[..at]) => {
+                        after = After::Torn;
+                    }
+                    Some(_) => return Ok(After::Frame(pos)),
+                    None => {}
                 }
-                after = After::Torn;
             } else if body.len() <= budget && header.begins_well(body) {
                 budget -= body.len();
                 if header.matches(body, salt) {
@@ -96,15 +90,4 @@ fn frame_in(mut bytes: &[u8]) -> Option<(Header, &[u8])> {
     let header = Header::take(&mut bytes)?;
     let body = bytes.get(..header.length as usize)?;
     Some((header, body))
-}
-
-/// Whether the bytes at `pos` begin as a frame does, and no trailer follows. A frame from before a checkpoint still has its trailer.
-fn begins_without_trailer(bytes: &[u8], pos: u64) -> bool {
-    let Some((_, body)) = frame_in(bytes).filter(|(header, body)| header.begins_well(body)) else {
-        return false;
-    };
-    let length = HEADER_LEN + body.len();
-    let next = frame_in(&bytes[length..]).filter(|(header, _)| header.is_trailer());
-    let trailer = next.and_then(|(_, body)| Trailer::decode(body, pos + length as u64));
-    trailer.is_none_or(|trailer| trailer.frame_pos != pos)
 }

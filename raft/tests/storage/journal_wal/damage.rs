@@ -58,9 +58,7 @@ fn damage_before_the_last_frame_is_reported_and_the_other_frames_are_replayed() 
         let frame = frames[frames.len() - 2];
         disk.rewrite(&path, |bytes| damage(bytes, frame)).unwrap();
 
-        let items = check_offline(&disk).items;
-        let item = items.iter().find(|item| item.path == path).unwrap();
-        assert_eq!(item.verdict, Verdict::Damaged);
+        assert_eq!(verdict_on(&disk, &path), Some(Verdict::Damaged));
         StateLog::open(crate::journal_support::sim_io(&disk), &data().join("state")).unwrap();
         disk.crash(0, Loss::DropAll);
         assert!(has_suspects(&disk));
@@ -145,7 +143,7 @@ fn the_offline_check_reports_a_log_that_cannot_be_read() {
     );
 }
 
-fn verdict_on(disk: &SimDisk, path: &Path) -> Option<Verdict> {
+pub(super) fn verdict_on(disk: &SimDisk, path: &Path) -> Option<Verdict> {
     let mut items = check_offline(disk).items.into_iter();
     items
         .find(|item| item.path == path)
@@ -155,11 +153,17 @@ fn verdict_on(disk: &SimDisk, path: &Path) -> Option<Verdict> {
 #[test]
 fn an_incomplete_last_frame_is_the_end_and_is_noted() {
     type Tear = fn(&mut [u8], usize, usize);
-    let tears: [Tear; 4] = [
+    let tears: [Tear; 6] = [
         |bytes, frame, _| bytes[frame.next_multiple_of(512)..][..512].fill(0),
         |bytes, frame, _| bytes[frame..(frame + 12).next_multiple_of(512)].fill(0),
         |bytes, frame, _| bytes[frame + 100..].fill(0),
         |bytes, _, trailer| bytes[trailer..].fill(0),
+        |bytes, frame, _| bytes[frame..].fill(0),
+        |bytes, _, trailer| {
+            bytes[trailer - 1..=trailer]
+                .iter_mut()
+                .for_each(|it| *it ^= 1)
+        },
     ];
     for (case, tear) in tears.iter().enumerate() {
         let disk = version_8_after_power_loss(false);
@@ -177,13 +181,23 @@ fn an_incomplete_last_frame_is_the_end_and_is_noted() {
 }
 
 #[test]
+fn a_damaged_last_frame_is_noted_before_logical_version_8() {
+    let disk = SimDisk::new();
+    after_power_loss(&disk);
+    let (path, frames) = frames(&disk);
+    assert_eq!(verdict_on(&disk, &path), None);
+    let last = frames[frames.len() - 1];
+    disk.rewrite(&path, |bytes| bytes[last + 30] ^= 1).unwrap();
+    assert_eq!(verdict_on(&disk, &path), Some(Verdict::Note));
+}
+
+#[test]
 fn frames_from_before_a_checkpoint_or_an_erasure_are_not_noted() {
-    for (rounds, erases) in (1..12).flat_map(|rounds| [(rounds, false), (rounds, true)]) {
+    for (rounds, erases) in (0..32).flat_map(|rounds| [(rounds, false), (rounds, true)]) {
         let disk = SimDisk::new();
         let mut node = Node::sharing(&disk, TIGHT);
         node.produce_compressed(0).unwrap();
-        // Enough to overwrite the first frames, which have no trailers.
-        node.produce(1, 20 + rounds).unwrap();
+        node.produce(1, rounds).unwrap();
         if erases {
             node.wait(node.journals[2].drop_group()).unwrap();
         }
@@ -223,17 +237,15 @@ fn damage_after_a_clean_stop_makes_no_replica_suspect() {
     let disk = SimDisk::new();
     let mut node = Node::sharing(&disk, ROOMY);
     node.produce(1, 3).unwrap();
+    let (path, _) = frames(&disk);
     for journal in &node.journals {
         node.wait(journal.close()).unwrap();
     }
-    let (path, frames) = frames(&disk);
-    disk.rot(&path, frames[1] as u64).unwrap();
-    assert!(
-        check_offline(&disk)
-            .items
-            .iter()
-            .all(|item| item.path != path)
-    );
+    // The salt, and the end marker that the checkpoint has left.
+    for pos in [9, 4096] {
+        disk.rot(&path, pos).unwrap();
+    }
+    assert_eq!(verdict_on(&disk, &path), None);
     node.assert_survives(&disk);
     assert!(!has_suspects(&disk));
 }

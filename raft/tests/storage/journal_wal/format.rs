@@ -138,6 +138,9 @@ fn assert_replayed(fixture: &str, write: impl Fn(&SimDisk) -> Node) {
         stored.create_dir_all(path.parent().unwrap()).unwrap();
         replace_file(&stored, &path, &[&std::fs::read(file).unwrap()]).unwrap();
     }
+    for path in files(&stored, "wal") {
+        assert_eq!(damage::verdict_on(&stored, &path), None);
+    }
     assert_eq!(Node::open(&stored).unwrap().acknowledged, expected);
     assert!(!has_suspects(&stored));
 }

@@ -22,7 +22,7 @@ use super::messages::{MessageId, Messages};
 use super::queue::KeyValue;
 use super::records::Records;
 use crate::history::{note, require, violated};
-use crate::world::{Host, Millis, Rng, now};
+use crate::world::{Host, Millis, Rng, drive, now};
 
 #[derive(Clone)]
 pub struct Partition {
@@ -459,12 +459,7 @@ impl Log {
     /// `bit` counts from the start of the batch at `offset`.
     fn flip(&mut self, host: Host, offset: u64, stored: &StoredBatch, bit: usize) {
         let (at, bit) = (stored.position + bit / 8, bit % 8);
-        let flip = |bytes: &mut Vec<u8>| {
-            bytes
-                .get_mut(at)
-                .into_iter()
-                .for_each(|byte| *byte ^= 1 << bit)
-        };
+        let flip = drive::flip(at, bit);
         if self.voters[&host].rewrite(&stored.file, flip).is_ok() {
             note!(
                 "flip a bit on {host}: offset {offset}, byte {at} of {}",

@@ -19,7 +19,7 @@ use super::Invariant::{
 use super::records::Removal;
 use super::{Log, Model, Partition};
 use crate::history::{note, require, violated};
-use crate::world::drive::group_dir;
+use crate::world::drive::{flip, group_dir};
 use crate::world::{Host, Millis, Rng, World, now};
 
 /// What all replicas of a partition have shown so far.
@@ -275,9 +275,8 @@ impl History {
         }
         let (name, file) = rng.pick(&files);
         let (at, bit) = (rng.index(file.bytes as usize), rng.index(8));
-        let flip = |bytes: &mut Vec<u8>| bytes[at] ^= 1 << bit;
         let path = history_dir(raft_group).join(name);
-        if disk.rewrite(&path, flip).is_ok() {
+        if disk.rewrite(&path, flip(at, bit)).is_ok() {
             note!("flip a bit on {host}: byte {at} of {}", path.display());
         }
     }

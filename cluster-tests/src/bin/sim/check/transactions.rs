@@ -12,7 +12,8 @@ use imprint_raft::disk::SimDisk;
 use super::Invariant::Atomicity;
 use super::Model;
 use crate::history::{note, require, violated};
-use crate::world::{Rng, drive::group_dir};
+use crate::world::Rng;
+use crate::world::drive::{flip, group_dir};
 
 /// A transaction's index in the ledger.
 pub type TransactionId = usize;
@@ -159,12 +160,7 @@ impl Ledger {
             });
             if let Some((file, len)) = segments.into_iter().rev().nth(1 + rng.index(2)) {
                 let at = rng.index(len.max(1));
-                if disk
-                    .rewrite(&file, |bytes| {
-                        bytes.get_mut(at).into_iter().for_each(|byte| *byte ^= 1)
-                    })
-                    .is_ok()
-                {
+                if disk.rewrite(&file, flip(at, 0)).is_ok() {
                     note!("flip a bit: byte {at} of {}", file.display());
                 }
             }

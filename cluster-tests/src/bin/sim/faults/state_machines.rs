@@ -5,7 +5,7 @@ use imprint_proto::batch::{StampedBatch, split_batches};
 use imprint_raft::consensus::Group;
 
 use crate::history::note;
-use crate::world::{Host, Machine, Rng, World};
+use crate::world::{Host, Machine, Rng, World, drive::flip};
 
 /// Flips a bit in each such log on `host`, or `only` in those of one topic, unless another replica of it is down or damaged too.
 pub fn damage(world: &World, host: Host, only: Option<&str>, rng: &Rng) {
@@ -47,7 +47,7 @@ fn flip_and_read(machine: &Machine, replica: &Group, rng: &Rng) -> Option<()> {
     }
     let (place, offsets) = (!candidates.is_empty()).then(|| rng.pick(&candidates))?;
     let (at, bit) = (place.start + rng.index(place.len()), rng.index(8));
-    disk.rewrite(&path, |bytes| bytes[at] ^= 1 << bit).ok()?;
+    disk.rewrite(&path, flip(at, bit)).ok()?;
     let read = machine.in_process(|| journal.read_stamped(offsets.start, offsets.end, u64::MAX));
     note!(
         "flip a bit on {}: byte {at} of {}; a read gives {:?}",

@@ -25,6 +25,15 @@ pub fn group_dir(raft_group: u64) -> PathBuf {
     format!("{DATA_DIR}/groups/{raft_group:020}").into()
 }
 
+/// A change for [`SimDisk::rewrite`]. A segment's durable contents lack the byte while only the write-ahead log has synced it.
+pub fn flip(at: usize, bit: usize) -> impl Fn(&mut Vec<u8>) {
+    move |bytes| {
+        if let Some(byte) = bytes.get_mut(at) {
+            *byte ^= 1 << bit;
+        }
+    }
+}
+
 /// The Raft group whose directory is, or holds, `path`.
 pub fn group_of(path: &Path) -> Option<u64> {
     let below = path.to_str()?.strip_prefix(DATA_DIR)?;

@@ -157,8 +157,8 @@ impl Coordinator {
     ) -> Result<(), Failure> {
         let topic = Box::pin(self.groups_topic(context)).await?;
         for place in topic.as_ref().map(all_partitions).unwrap_or_default() {
-            if let Some(replica) = self.node.led_replica(place.group()) {
-                let coordinator = self.host.at::<GroupsState>(place.group(), replica);
+            if self.host.coordinates(&place, context).await? {
+                let coordinator = self.host.leader::<GroupsState>(place.group())?;
                 coordinator.take(context.deadline).await?;
                 coordinator.shard.read(|state| {
                     state

@@ -392,6 +392,31 @@ async fn an_idle_group_expires_only_while_the_controller_answers() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_nodes_list_of_groups_waits_for_an_election_and_fails_without_one() {
+    let cluster = cluster(1).await;
+    let core = cluster.core(1);
+    assert_eq!(committed(&core, commit("", 0, 0, 0)).await, "");
+    let list = async || {
+        let mut names = Vec::new();
+        let visit = |name: &str, _: &_| names.push(name.to_owned());
+        let context = CallContext::node(SESSION);
+        let visited = core.coordinator.visit_groups(&context, visit).await;
+        visited.map(|()| names).map_err(|failure| failure.reason)
+    };
+    let log = log_of_g(&cluster);
+    log.set_leader(None);
+    assert_eq!(list().await, Err(Reason::NoLeader));
+    for (leader, listed) in [(1, vec!["g".to_owned()]), (2, Vec::new())] {
+        log.set_leader(None);
+        let election = async {
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            log.set_leader(Some(leader));
+        };
+        assert_eq!(tokio::join!(list(), election).0, Ok(listed));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_heartbeat_that_waits_outlives_its_coordinator() {
     let cluster = cluster(2).await;
     let core = cluster.core(1);

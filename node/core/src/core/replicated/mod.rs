@@ -14,6 +14,7 @@ use super::{
     routing::{
         Router,
         leader::{propose_failure, unknown_outcome},
+        lookup::Found,
     },
 };
 use crate::{
@@ -142,6 +143,20 @@ impl Host {
                 Err(Failure::new(Reason::NotLeader, message).with_leader(leader))
             }
         }
+    }
+
+    /// Whether this node coordinates a partition, for a list that a client joins from all nodes. Waits for an election, or fails:
+    /// no node would list a partition without a leader, and the joined list would look complete.
+    pub async fn coordinates(&self, place: &Found, context: &CallContext) -> Result<bool, Failure> {
+        let Some(replica) = self.node.replica(place.group()) else {
+            return Ok(false);
+        };
+        let leader = match replica.leader().filter(|node| self.node.reaches(*node)) {
+            Some(leader) => leader,
+            // The others may have one: this replica's move may not have begun, or its link may be cut.
+            None => Box::pin(self.router.find_leader(place, context)).await?,
+        };
+        Ok(leader == self.node.node_id())
     }
 
     /// A current handle on the same shard, if this node still leads. The replica may have been reopened meanwhile.

@@ -62,8 +62,10 @@ impl Transactions {
     /// The ids that this node coordinates.
     pub async fn list_local(&self, context: &CallContext) -> Result<Descriptions, Failure> {
         let mut all = Vec::new();
-        for place in self.led() {
-            all.extend(self.inspect(&place, "", Some(u32::MAX), context).await?);
+        for place in self.places() {
+            if self.host.coordinates(&place, context).await? {
+                all.extend(self.inspect(&place, "", Some(u32::MAX), context).await?);
+            }
         }
         Ok(all)
     }
@@ -71,8 +73,8 @@ impl Transactions {
     /// The ages of the unfinished transactions that this node coordinates.
     pub fn open_ages(&self) -> Vec<Duration> {
         let (now_us, mut ages) = (self.clock.now_micros(), Vec::new());
-        let led = self.led().into_iter();
-        for coordinator in led.filter_map(|place| self.coordinator(place.group()).ok()) {
+        let places = self.places().into_iter();
+        for coordinator in places.filter_map(|place| self.coordinator(place.group()).ok()) {
             coordinator.shard.read(|state| {
                 let unfinished = state.open().chain(state.decided());
                 ages.extend(
@@ -85,10 +87,8 @@ impl Transactions {
         ages
     }
 
-    fn led(&self) -> Vec<Found> {
-        let mut places = partitions_of(&self.node.controller(), TRANSACTIONS_TOPIC);
-        places.retain(|place| self.coordinator(place.group()).is_ok());
-        places
+    fn places(&self) -> Vec<Found> {
+        partitions_of(&self.node.controller(), TRANSACTIONS_TOPIC)
     }
 
     async fn inspect(

@@ -1,7 +1,8 @@
 //! Finds, lists, describes and deletes consumer groups.
 
 use super::{ASSIGNMENT, Member, SUBSCRIPTION, broker};
-use crate::kafka::Broker;
+use crate::kafka::operating::{create_assigned, reassign};
+use crate::kafka::{Broker, batch, configs, record};
 use imprint_client::{Position, SeekGroup};
 use imprint_corpus::eventually;
 use imprint_proto::v1::{self, group_service_client::GroupServiceClient};
@@ -46,6 +47,67 @@ async fn a_group_is_joined_inspected_and_deleted_in_every_version() {
         );
         assert_eq!(&*member.describe().await.group_state, "Dead");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_lists_its_groups_while_its_new_replica_knows_no_leader() {
+    let broker = Broker::start_with(4, &[("balance.leaders", "false")]).await;
+    let find = FindCoordinatorRequest::default().with_key("g".into());
+    assert_eq!(broker.connect().await.call(0, &find).await.error_code, 0);
+    let admin = broker.client.admin();
+    let first = eventually!(
+        "@groups/0 has its limits to copy",
+        admin
+            .describe_partitions("@groups")
+            .await
+            .unwrap()
+            .remove(0),
+        |first| first.end_offset > 0
+    )
+    .await;
+    let mut nodes = Vec::from_iter(first.replicas.iter().map(|replica| replica.node_id));
+    let spare = (1..=4).find(|node| !nodes.contains(node)).unwrap();
+    nodes[2] = spare;
+
+    // Eight slow moves keep the leader from starting the ninth, so it never contacts the spare node's replica.
+    let (leader, spare) = (first.leader_node as i32, [spare as i32]);
+    let mut wire = broker.connect_to(leader).await;
+    wire.call(7, &create_assigned("t", &[&[leader][..]; 8]))
+        .await;
+    for partition in 0..8 {
+        let batch = batch(&[record(1, &[7; 1000])]);
+        assert_eq!(wire.produce("t", partition, batch).await.0, 0);
+    }
+    let throttle = [("follower.replication.throttled.rate", Some("1"))];
+    let altered = configs::alter(&mut wire, (4, &spare[0].to_string()), &throttle).await;
+    assert_eq!(altered.0, 0);
+    let slow = Vec::from_iter((0..8).map(|partition| (partition, Some(&spare[..]))));
+    wire.call(1, &reassign("t", &slow)).await;
+    let count = async |state: &str| {
+        let moves = admin.list_moves().await.unwrap().moves;
+        moves.iter().filter(|one| one.state == state).count()
+    };
+    eventually!("eight moves copy", count("copying").await == 8).await;
+    let ninth = v1::ReplicaAssignment {
+        topic: "@groups".into(),
+        partition: 0,
+        nodes,
+    };
+    admin.move_replicas(vec![ninth], false).await.unwrap();
+    let mut wire = broker.connect_to(spare[0]).await;
+    eventually!(
+        "the new replica is open",
+        admin
+            .describe_partitions("@groups")
+            .await
+            .unwrap()
+            .remove(0)
+            .replicas,
+        |replicas| replicas.iter().filter(|one| one.reachable).count() == 4
+    )
+    .await;
+    let listed = wire.call(4, &ListGroupsRequest::default()).await;
+    assert_eq!((listed.error_code, count("queued").await), (0, 1));
 }
 
 #[tokio::test]

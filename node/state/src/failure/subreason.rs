@@ -102,6 +102,8 @@ subreasons! {
     NotRestoring = "NOT_RESTORING", FailedPrecondition, InvalidArgument;
     /// The topic has the setting `protected=true`, and the call could delete records. Nothing was changed.
     TopicProtected = "TOPIC_PROTECTED", FailedPrecondition, InvalidArgument;
+    /// The call would lose, skip or reorder data, and the request does not accept that. The message says what, and names the flag. Nothing was changed.
+    ConfirmationRequired = "CONFIRMATION_REQUIRED", FailedPrecondition, InvalidArgument;
     /// The topic is a mirror, and takes no writes or added partitions until it is promoted.
     TopicIsMirror = "TOPIC_IS_MIRROR", FailedPrecondition, InvalidArgument;
     /// No link of that name.

@@ -151,6 +151,18 @@ pub const KEY_ORDER: &str = "key-order";
 pub const TOPIC_PROTECTION: &str = "topic-protection";
 /// Frames of the write-ahead log may be compressed.
 pub const WAL_COMPRESSION: &str = "wal-compression";
+/// A queue keeps its exhausted messages unless told to drop them, and has a backoff by default.
+pub const KEPT_JOBS: &str = "kept-jobs";
+/// An idle group's offset stays while the messages after it do.
+pub const LASTING_OFFSETS: &str = "lasting-offsets";
+/// A topic names the hash that places its keys.
+pub const TOPIC_PARTITIONER: &str = "topic-partitioner";
+/// A topic records that it took the default replication factor.
+pub const DEFAULT_REPLICATION: &str = "default-replication";
+/// `min.insync.replicas` is enforced, and a protected topic keeps its replicas.
+pub const TOPIC_SAFEGUARDS: &str = "topic-safeguards";
+/// A link follows what its data needs, and a failover puts back the groups that read on here.
+pub const LINK_DEFAULTS: &str = "link-defaults";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -442,6 +454,42 @@ pub const FEATURES: &[Feature] = &[
         always: true,
         about: "the write-ahead log is compressed, so small batches take less of a volume's rate",
     },
+    Feature {
+        name: KEPT_JOBS,
+        since: 9,
+        always: true,
+        about: "a queue keeps the messages that reach the delivery limit, and has a backoff by default",
+    },
+    Feature {
+        name: LASTING_OFFSETS,
+        since: 9,
+        always: true,
+        about: "an idle consumer group keeps its offsets while the messages after them exist",
+    },
+    Feature {
+        name: TOPIC_PARTITIONER,
+        since: 9,
+        always: true,
+        about: "a topic has one partitioner, which Imprint's clients follow",
+    },
+    Feature {
+        name: DEFAULT_REPLICATION,
+        since: 9,
+        always: true,
+        about: "topics with the default replication factor gain replicas as the cluster grows",
+    },
+    Feature {
+        name: TOPIC_SAFEGUARDS,
+        since: 9,
+        always: true,
+        about: "min.insync.replicas is enforced, and a protected topic keeps its replicas",
+    },
+    Feature {
+        name: LINK_DEFAULTS,
+        since: 9,
+        always: true,
+        about: "links follow what their data needs unless told not to",
+    },
 ];
 
 const fn newest(features: &[Feature]) -> u32 {
@@ -619,7 +667,7 @@ mod tests {
     #[test]
     fn a_released_version_gains_no_feature() {
         let count = |version| FEATURES.iter().filter(|one| one.since == version).count();
-        assert_eq!([2, 3, 4, 5, 6, 7].map(count), [4, 8, 16, 8, 5, 6]);
+        assert_eq!([2, 3, 4, 5, 6, 7, 8].map(count), [4, 8, 16, 8, 5, 6, 1]);
     }
 
     #[test]

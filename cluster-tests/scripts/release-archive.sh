@@ -14,7 +14,7 @@ dist=$TARGET/dist
 rm -rf "${dist:?}/$name"
 mkdir -p "$dist/$name/node/deploy"
 cp "$binary" "$dist/$name/imprint"
-cp -R "$ROOT"/{LICENSE,README.md,ARCHITECTURE.md,docs,proto/proto,node/deploy/imprint-back-to-kafka} "$dist/$name"
+cp -R "$ROOT"/{LICENSE,README.md,CHANGELOG.md,ARCHITECTURE.md,docs,proto/proto,node/deploy/imprint-back-to-kafka} "$dist/$name"
 cp -RL "$ROOT/node/deploy/helm" "$dist/$name/node/deploy"
 cd "$dist"
 tar -czf "$name.tar.gz" "$name"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Prints this version's page of docs/releases as the notes of a GitHub release: without its title, and with links to the tag's files.
+# Prints this version's section of the changelog as the notes of a GitHub release: without its title, and with links to the tag's files.
 #
 # usage: release-notes.sh URL      the repository's, such as https://github.com/OWNER/NAME
 set -euo pipefail
@@ -7,10 +7,10 @@ set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
 files=${1:?usage: release-notes.sh URL}/blob/v$(version)
-page=$(version).md
-# A link is relative if it has no colon. Each rule takes what the ones before it have left.
-sed -E "1,2d
-  s|\]\(#|]($page#|g
-  s|\]\(\.\./\.\./|]($files/|g
-  s|\]\(\.\./|]($files/docs/|g
-  s|\]\(([^):]*)\)|]($files/docs/releases/\1)|g" "$ROOT/docs/releases/$page"
+# A link is relative if it has no colon. The last rule takes what the one before it has left.
+sed -En "/^## $(version)\$/,/^## /{
+  /^## /d
+  s|\]\(#|](CHANGELOG.md#|g
+  s|\]\(([^):]*)\)|]($files/\1)|g
+  p
+}" "$ROOT/CHANGELOG.md"

@@ -22,7 +22,7 @@ with_version() {
 }
 
 # How the row of the release in progress begins.
-row() { echo "| [$1](releases/$1.md), this one | |"; }
+row() { echo "| [$1](../CHANGELOG.md#${1//./}), this one | |"; }
 
 check() {
   local file wrong=()
@@ -30,7 +30,7 @@ check() {
     with_version "$current" "$file" | diff "$file" - >&2 || wrong+=("$file")
   done
   [[ $(grep -F ', this one |' "$TABLE") == "$(row "$current")"* ]] || wrong+=("$TABLE")
-  grep -qsxF "# Imprint $current" "docs/releases/$current.md" || wrong+=("docs/releases/$current.md")
+  grep -qsxF "## $current" CHANGELOG.md || wrong+=(CHANGELOG.md)
   [[ ${1-v$current} == "v$current" ]] || wrong+=("the tag '$1'")
   ((${#wrong[@]} == 0)) || die "Cargo.toml has the version $current, unlike: ${wrong[*]}"
 }
@@ -46,13 +46,8 @@ raise() {
     printf '%s\n' "$text" >"$file"
   done
   # The new release starts at the logical version of the last one.
-  sed -Ei "s/^(\| .*), this one \| \|( [0-9]+ \|)/| [$new](releases\/$new.md), this one | |\2 |\n\1 | $commit |\2/" "$TABLE"
-  cat >"docs/releases/$new.md" <<END
-# Imprint $new
-
-To upgrade from $current, read this page and then follow the [upgrade steps](../versions.md#upgrade).
-From an earlier release, first read the [notes of each release in between](../versions.md#releases).
-END
+  sed -Ei "s@^(\| .*), this one \| \|( [0-9]+ \|)@$(row "$new")\2 |\n\1 | $commit |\2@" "$TABLE"
+  sed -i "s/^## $current\$/## $new\n\n&/" CHANGELOG.md
   current=$new check
 }
 

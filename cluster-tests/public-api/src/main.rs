@@ -1,12 +1,9 @@
-//! Prints a crate's public items, one per line. The arguments are its present list, and the rustdoc JSON of the crate and of its inner
-//! crates.
+//! Prints a crate's public items, one per line. The arguments are the present list and the crate's rustdoc JSON.
 //!
 //! A hidden item is internal, unless the present list has it: releases have promised some.
 //!
 //! Blanket, auto-trait and derived impls are left out. A re-exported module or type has a line for each path, and its members are
 //! listed under the first.
-
-mod reexports;
 
 use public_api::{Builder, PublicItem, tokens::Token};
 use std::{
@@ -18,27 +15,30 @@ use std::{
 
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments = Vec::from_iter(std::env::args().skip(1).map(PathBuf::from));
-    let [present, first, ..] = &arguments[..] else {
-        return Err("usage: list-public-api LIST FILE...".into());
+    let [present, json] = &arguments[..] else {
+        return Err("usage: list-public-api LIST JSON".into());
     };
-    let (present, json) = (fs::read_to_string(present)?, first.with_extension("joined"));
-    let mut crates = Vec::new();
-    for file in &arguments[1..] {
-        crates.push(serde_json::from_slice(&fs::read(file)?)?);
-    }
-    fs::write(&json, reexports::join(crates.clone(), false).to_string())?;
-    let visible = lines(&json)?;
+    let (present, visible) = (fs::read_to_string(present)?, lines(&without_hidden(json)?)?);
     let kept: HashSet<&str> = present
         .lines()
         .chain(visible.iter().map(String::as_str))
         .collect();
-    fs::write(&json, reexports::join(crates, true).to_string())?;
-    for line in lines(&json)? {
+    for line in lines(json)? {
         if kept.contains(line.as_str()) {
             println!("{line}");
         }
     }
     Ok(())
+}
+
+/// Writes a copy beside `json`.
+fn without_hidden(json: &Path) -> Result<PathBuf, Box<dyn Error>> {
+    let mut all: serde_json::Value = serde_json::from_slice(&fs::read(json)?)?;
+    let index = all["index"].as_object_mut().ok_or("no index of items")?;
+    index.retain(|_, item| !item["attrs"].to_string().contains("doc(hidden)"));
+    let copy = json.with_extension("visible");
+    fs::write(&copy, all.to_string())?;
+    Ok(copy)
 }
 
 fn lines(json: &Path) -> Result<Vec<String>, Box<dyn Error>> {

@@ -27,8 +27,9 @@ use crate::kafka_clients::sizes::{assert_stored, cluster_with_limit, produce_sim
 use crate::mirror::{QUICK, ok, says, wait_says, wait_state};
 use crate::mixed_versions::{TOPIC, refused_envelopes, restart_with, upgrade_to_version_6};
 
-/// The variables that name the binaries of the last release, and of the releases of logical versions 6 to 2.
+/// The variables that name the binaries of the last release, and of the releases of logical versions 7 to 2.
 pub const LAST: &str = "CLUSTER_TESTS_RELEASED_BIN";
+pub const VERSION_7: &str = "CLUSTER_TESTS_VERSION_7_BIN";
 pub const VERSION_6: &str = "CLUSTER_TESTS_VERSION_6_BIN";
 pub const VERSION_5: &str = "CLUSTER_TESTS_VERSION_5_BIN";
 pub const VERSION_4: &str = "CLUSTER_TESTS_VERSION_4_BIN";
@@ -89,16 +90,22 @@ async fn a_rolling_upgrade_from_version_6_is_rolled_back_and_calls_are_forwarded
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
+async fn a_rolling_upgrade_from_version_7_is_rolled_back_and_calls_are_forwarded_both_ways() {
+    upgrade_with_features(binary_in(VERSION_7), 7, Contents::Version6).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary"]
 async fn a_rolling_upgrade_from_the_last_release_is_rolled_back_and_calls_are_forwarded_both_ways()
 {
-    upgrade_with_features(binary_in(LAST), 7, Contents::Version6).await;
+    upgrade_with_features(binary_in(LAST), 8, Contents::Version6).await;
 }
 
 /// Both releases apply the controller's log, so they must agree on each change of a protected topic.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
-async fn key_order_and_protection_survive_an_upgrade_from_the_last_release() {
-    let (released, mut cluster) = (binary_in(LAST), Cluster::prepare().await);
+async fn key_order_and_protection_survive_an_upgrade_from_version_7() {
+    let (released, mut cluster) = (binary_in(VERSION_7), Cluster::prepare().await);
     (1..=3).for_each(|id| cluster.use_binary(id, released.clone()));
     cluster.enable_kafka();
     cluster.start_all().await;
@@ -250,7 +257,7 @@ async fn mirroring_compression_and_schemas_go_on_during_an_upgrade_from_version_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
 async fn mirroring_compression_and_schemas_go_on_during_an_upgrade_from_the_last_release() {
-    upgrade_while_mirroring(binary_in(LAST), 7).await;
+    upgrade_while_mirroring(binary_in(LAST), 8).await;
 }
 
 async fn upgrade_while_mirroring(released: PathBuf, version: u32) {

@@ -19,7 +19,7 @@ async fn a_rollback_to_version_6_with_writes_and_a_second_upgrade_serve_the_same
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
 async fn a_rollback_to_the_last_release_with_writes_and_a_second_upgrade_serve_the_same_records() {
-    take_turns(&binary_in(LAST), "7").await;
+    take_turns(&binary_in(LAST), "8").await;
 }
 
 async fn take_turns(released: &Path, version: &str) {

@@ -1,4 +1,4 @@
-//! The last release on directories that today's binary has written.
+//! The release of logical version 7 on directories that today's binary has written.
 
 use std::fs;
 use std::process::Command;
@@ -8,7 +8,7 @@ use imprint_cluster_tests::disk;
 use imprint_cluster_tests::tamper::{flip_bit, set_len};
 use imprint_corpus::eventually;
 
-use super::{LAST, binary_in};
+use super::{VERSION_7, binary_in};
 use crate::mirror::ok;
 
 /// Its `log repair` ignores the directory's version, and would delete the compressed frames without replaying them.
@@ -46,7 +46,7 @@ async fn its_repair_leaves_a_compressed_write_ahead_log_alone() {
     flip_bit(&segment.path, end + 50);
     let before = log();
 
-    let mut repair = Command::new(binary_in(LAST));
+    let mut repair = Command::new(binary_in(VERSION_7));
     let repaired = repair.args(["log", "repair"]).arg(&dir).output().unwrap();
     assert!(!repaired.status.success(), "{repaired:?}");
     assert!(log() == before, "{repaired:?}");
@@ -78,7 +78,7 @@ async fn it_serves_a_log_with_gaps_after_a_rollback() {
     let repair = format!("log repair {} --give-up {group}", dir.display());
     ok(&cluster, &format!("{repair} --lose-offsets 1..2,3..4 -yy"));
 
-    cluster.use_binary(1, binary_in(LAST));
+    cluster.use_binary(1, binary_in(VERSION_7));
     cluster.start_all().await;
     ok(&cluster, &produce);
     assert_eq!(ok(&cluster, "consume t -e -f %o%s,"), "0a,2c,4a,5b,6c,7d,");

@@ -28,8 +28,14 @@ async fn a_recovered_cluster_continues_its_backups() {
     shell.produce(&cluster, "log", "kept\n");
     shell.expect(&cluster, "backup vault", 0, "after a forced recovery");
     assert_eq!(chunks(&shell.path("vault")).len(), 3);
-    let again = shell.json(&cluster, "backup vault --keep 3");
+    let again = shell.json(&cluster, "backup vault --keep 1");
     assert_eq!(again["copied_bytes"], 0);
+    copy_dir(&shell.path("vault"), &shell.path("pruned"));
+    shell.run(&cluster, "backup pruned --keep 1 --prune-recovered");
+    for (store, count) in [("vault", 2), ("pruned", 1)] {
+        let listed = shell.json(&cluster, &format!("restore {store} --list"));
+        assert_eq!(listed.as_array().unwrap().len(), count, "{listed}");
+    }
     drop(cluster);
 
     let cluster = start(1, &[]).await;

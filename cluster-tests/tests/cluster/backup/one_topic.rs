@@ -86,6 +86,10 @@ async fn a_deleted_topic_comes_back_with_its_records_settings_and_offsets() {
     shell.run(&cluster, "topic delete t --yes");
     // The newest backup lacks the topic.
     shell.run(&cluster, "backup vault");
+    shell.expect(&cluster, "restore vault --topic t", 1, "--no-offsets");
+    shell.run(&cluster, "restore vault --topic t --no-offsets");
+    assert_eq!(committed(&cluster, "g", "t").await, None);
+    shell.run(&cluster, "topic delete t --yes");
     shell.run(&cluster, "restore vault --topic t --offsets");
     assert_eq!(contents(&cluster, "t").await, before);
     let topic = admin.get_topic("t").await.unwrap();

@@ -190,3 +190,23 @@ async fn clients_and_retention_wait_for_a_restore_which_can_be_abandoned() {
     shell.produce(&cluster, "log", "new\n");
     assert_eq!(shell.run(&cluster, "consume log --from 6 -e"), "new\n");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_whose_messages_would_expire_at_once_needs_a_flag() {
+    let no_deletions = [("IMPRINT_STORAGE_PAUSE_CLEANUP", "true")];
+    let (shell, old) = (Shell::new(), start(1, &no_deletions).await);
+    shell.run(&old, "topic create log --set retention_ms=1s");
+    shell.produce(&old, "log", "old\n");
+    shell.run(&old, "backup vault");
+    drop(old);
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+
+    let cluster = start(1, &[]).await;
+    for line in ["restore vault", "restore vault --topic log"] {
+        shell.expect(&cluster, line, 1, "--let-expire");
+    }
+    assert_eq!(cluster.client().admin().list_topics().await.unwrap(), []);
+    shell.run(&cluster, "restore vault --no-retention");
+    assert_eq!(shell.run(&cluster, "consume log -e"), "old\n");
+    shell.run(&cluster, "restore vault --topic log --as gone --let-expire");
+}

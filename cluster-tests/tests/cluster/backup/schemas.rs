@@ -27,9 +27,10 @@ async fn a_restore_keeps_every_schema_id_and_issues_none_that_the_old_cluster_ma
     shell.expect(
         &used,
         "restore store --topic typed",
-        0,
+        1,
         "does not have the topic's schema 2 under that id",
     );
+    shell.run(&used, "restore store --topic typed --no-schemas");
     drop(used);
 
     let new = start(3, &[]).await;

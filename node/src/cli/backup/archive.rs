@@ -1,7 +1,7 @@
 //! A backup as a step of another command, which takes single topics and the schemas from it.
 
 use super::{
-    BackupArgs,
+    BackupArgs, expiry,
     format::{BackupId, Manifest},
     lacks,
     queue_settings::IgnoreArgs,
@@ -12,11 +12,10 @@ use super::{
     store::{Mode, Store, StoreArgs},
     verify::verify,
 };
-use crate::cli::{context::Context, exit::CliError, output, time::now_micros};
+use crate::cli::{context::Context, exit::CliError, output};
 use imprint_client::v1;
 use imprint_node_state::{
     access::{bindings::Binding, users::Users},
-    retention::Retention,
     support::suggest::suggest,
 };
 use imprint_proto::envelope;
@@ -53,6 +52,7 @@ impl Archive {
         let backup = BackupArgs {
             destination: location.to_owned(),
             keep: None,
+            prune_recovered: false,
             max_rate: 0,
             store: args.clone(),
         };
@@ -131,9 +131,7 @@ impl Archive {
         if !manifest.keep_only(name) {
             return Err(CliError::Fault(format!("backup {id} lacks topic {name:?}")));
         }
-        if let Some(age_us) = Retention::of(&manifest.topics[0].settings).age_us
-            && restore_topic::has_records(&self.0, &manifest, now_micros().saturating_sub(age_us))
-                .await?
+        if expiry::has_expired(&self.0, &manifest.topics[0]).await?
             && let Some(value) = manifest.topics[0].settings.remove("retention_ms")
         {
             output::say(&format!(
@@ -153,7 +151,7 @@ impl Archive {
             &self.0,
             (id, manifest),
             args,
-            0,
+            (0, true),
         ))
         .await
     }

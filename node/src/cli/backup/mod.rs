@@ -7,12 +7,14 @@
 mod archive;
 mod checkpoint;
 mod copy;
+mod expiry;
 mod fill;
 mod format;
 mod generations;
 mod lacks;
 mod meter;
 mod ordered_queues;
+mod prune;
 mod queue_settings;
 pub mod restore;
 mod restore_topic;
@@ -30,7 +32,7 @@ pub use store::{StoreArgs, origin};
 use super::{context::Context, exit::CliError, output, units};
 use clap::Args;
 use copy::PartitionCopy;
-use format::{BackupId, Chunk, Manifest, Partition, Topic};
+use format::{BackupId, Manifest, Partition, Topic};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use generations::Generations;
 use imprint_client::{Client, Code};
@@ -39,11 +41,9 @@ use imprint_node_state::support::btree;
 use jiff::Timestamp;
 use lacks::Lacks;
 use meter::Meter;
+use prune::{may_prune, prune};
 use serde_json::{Value, json};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 use store::{Mode, Store};
 use tokio::sync::Semaphore;
 
@@ -64,6 +64,9 @@ pub struct BackupArgs {
     /// Afterwards, delete all but the newest N backups, and the data that only they need [default: delete nothing]
     #[arg(long, value_name = "N", value_parser = units::count::<{ u32::MAX }>)]
     keep: Option<u32>,
+    /// With --keep: also delete the last backup before a forced recovery, which may hold the only copy of what the recovery lost
+    #[arg(long, requires = "keep")]
+    prune_recovered: bool,
     /// Bytes to copy per second, such as 50MiB; 0 is no limit
     #[arg(long, default_value = "0", value_name = "BYTES", value_parser = units::bytes)]
     max_rate: u64,
@@ -113,7 +116,7 @@ pub async fn run(context: &Context, args: BackupArgs) -> Result<(), CliError> {
     }
     let deleted = match args.keep {
         Some(keep) if may_prune(&context.client).await => {
-            prune(&store, stored, keep as usize).await?
+            prune(&store, stored, keep as usize, args.prune_recovered).await?
         }
         _ => 0,
     };
@@ -128,19 +131,6 @@ pub async fn run(context: &Context, args: BackupArgs) -> Result<(), CliError> {
             size(deleted)
         )
     })
-}
-
-/// A topic that is being restored is in no new backup, so an old one may hold its only copy.
-async fn may_prune(client: &Client) -> bool {
-    let why = match client.backups().checkpoint_with_compaction().await {
-        Ok(now) => match now.restoring_topics.first() {
-            Some(name) => format!("the restore of topic {name:?} may need an older backup"),
-            None => return true,
-        },
-        Err(error) => format!("could not ask whether a topic is being restored: {error}"),
-    };
-    output::say(&format!("warning: --keep deleted nothing: {why}"));
-    false
 }
 
 /// The newest backup must sort last, even if the cluster's clock was set back.
@@ -285,47 +275,6 @@ async fn was_deleted(client: &Client, topic: &Topic) -> Option<bool> {
         Ok(now) => Some(now.topic_id > topic.topic_id),
         Err(error) => error.reason().map(|_| error.code() == Code::NotFound),
     }
-}
-
-/// Deletes old backups, and returns the bytes freed. A chunk goes only if the cluster had deleted or compacted its messages at
-/// the time of every kept backup: any other may be part of a run that is in progress or will be resumed. A backup whose manifest is
-/// damaged cannot be restored, so it does not count as kept. Nor does an incomplete one, which stays while an older backup does.
-async fn prune(store: &Store, mut chunks: BTreeSet<Chunk>, keep: usize) -> Result<u64, CliError> {
-    let (mut old, mut kept) = (store.backups().await?, 0);
-    let mut oldest_kept = None;
-    while kept < keep
-        && let Some(id) = old.pop_last()
-    {
-        let manifest = match store.manifest(id).await {
-            Err(CliError::Fault(damage)) => {
-                output::say(&format!("warning: {damage}; --keep does not count it"));
-                continue;
-            }
-            manifest => manifest?,
-        };
-        (kept, oldest_kept) = (kept + 1, Some(id));
-        let partitions = manifest.partitions().map(|(.., p)| (p.partition_id, p));
-        let partitions = btree::map(partitions);
-        chunks.retain(|chunk| match partitions.get(&chunk.partition_id) {
-            Some(partition) => partition.has_outlived(chunk),
-            None => chunk.partition_id < manifest.next_partition_id,
-        });
-    }
-    let Some(oldest_kept) = oldest_kept else {
-        return Ok(0);
-    };
-    old.extend(store.incomplete_backups().await?.range(..oldest_kept));
-    // Manifests first, so that an interruption leaves none without its chunks.
-    for id in old {
-        store.delete(&id.path()).await?;
-    }
-    let deletions =
-        stream::iter(&chunks).map(|chunk| async move { store.delete(&chunk.path()).await });
-    deletions
-        .buffer_unordered(REQUESTS_AT_A_TIME)
-        .try_collect::<()>()
-        .await?;
-    Ok(chunks.iter().map(|chunk| chunk.bytes).sum())
 }
 
 /// What every command says about a backup, as JSON and as text.

@@ -1,6 +1,7 @@
 //! `imprint restore`: chooses a backup, checks it and the cluster, and only then fills the cluster.
 
 use super::{
+    expiry,
     fill::Fill,
     format::{BackupId, Manifest, Topic},
     meter::Meter,
@@ -16,16 +17,12 @@ use crate::cli::{
     context::Context,
     exit::CliError,
     output::{self, Table},
-    time, units,
+    units,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::Args;
 use imprint_client::{Backups, v1};
-use imprint_node_state::{
-    failure::Reason,
-    retention::{Retention, format::size},
-    tiering,
-};
+use imprint_node_state::{failure::Reason, retention::format::size, tiering};
 use imprint_proto::limits::DEFAULT_MAX_BATCH_BYTES;
 use serde_json::Value;
 
@@ -53,6 +50,12 @@ pub struct RestoreArgs {
     /// Leave out retention_ms and retention_bytes, so that the messages of an old backup do not expire at once
     #[arg(long)]
     no_retention: bool,
+    /// Keep retention_ms although it deletes messages of the backup as soon as they are restored
+    #[arg(long, conflicts_with = "no_retention")]
+    let_expire: bool,
+    /// With --topic: restore it although this cluster lacks its schemas, or has others under their ids
+    #[arg(long, requires = "topic")]
+    no_schemas: bool,
     /// Turn on uploads for this topic of the backup, so that it need not fit on the disks; repeatable
     #[arg(long, value_name = "TOPIC")]
     tiered: Vec<String>,
@@ -92,12 +95,11 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
         tier(&mut manifest, name)?;
     }
     if let Some(topic) = &args.one.topic {
-        if let Some(schemas) = &schemas
-            && let Some(warning) = schemas.warning_for(&context.client, topic).await
-        {
-            output::say(&format!("warning: {warning}"));
+        if let Some(schemas) = schemas.filter(|_| !args.no_schemas) {
+            schemas.check_decodes(&context.client, topic).await?;
         }
-        let restore = restore_topic::run(context, &store, (id, manifest), args.one, args.max_rate);
+        let options = (args.max_rate, args.let_expire);
+        let restore = restore_topic::run(context, &store, (id, manifest), args.one, options);
         return Box::pin(restore).await;
     }
     let (backups, backup_id) = (context.client.backups(), id.to_string());
@@ -112,6 +114,9 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
     OrderedQueues::of(&manifest)
         .check(context, "restore single topics with --topic")
         .await?;
+    if !plan.resumed && !args.let_expire {
+        expiry::check(&store, &manifest).await?;
+    }
     let mut space = match plan.resumed {
         true => Space::default(),
         false => Space::of(context, &manifest, plan.max_replication).await?,
@@ -405,17 +410,6 @@ pub(super) fn topic_warnings(manifest: &Manifest, nodes: u32, verified: &Verifie
         warnings.push(format!(
             "{lost} transaction(s) ended in a file that was given up, and are aborted"
         ));
-    }
-    for topic in &manifest.topics {
-        if let Some(age_us) = Retention::of(&topic.settings).age_us
-            && let Some(oldest_us) = verified.oldest_us.get(&topic.topic_id)
-            && oldest_us.saturating_add(age_us) < time::now_micros()
-        {
-            warnings.push(format!(
-                "topic {:?} has messages older than its retention_ms, which are deleted after the restore; --no-retention keeps them",
-                topic.name
-            ));
-        }
     }
     warnings
 }

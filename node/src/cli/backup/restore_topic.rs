@@ -1,6 +1,7 @@
 //! `imprint restore --topic`: one topic of a backup, into a cluster that may be in use.
 
 use super::{
+    expiry,
     fill::Fill,
     format::{BackupId, Manifest, Topic},
     meter::Meter,
@@ -45,6 +46,9 @@ pub struct TopicArgs {
     /// As --offsets, but only those of this consumer group; may be repeated
     #[arg(long, value_name = "GROUP", requires = "topic", conflicts_with_all = ["verify", "offsets"])]
     group: Vec<String>,
+    /// With --topic: restore it under its own name without its groups' offsets, so that they repeat or skip messages
+    #[arg(long, requires = "topic", conflicts_with_all = ["verify", "offsets", "group"])]
+    no_offsets: bool,
     #[command(flatten)]
     ignore: IgnoreArgs,
 }
@@ -58,6 +62,7 @@ impl TopicArgs {
             until: None,
             offsets: true,
             group: Vec::new(),
+            no_offsets: false,
             ignore,
         }
     }
@@ -117,11 +122,7 @@ impl TopicArgs {
 }
 
 /// Whether a partition begins by that time.
-pub(super) async fn has_records(
-    store: &Store,
-    manifest: &Manifest,
-    until_us: u64,
-) -> Result<bool, CliError> {
+async fn has_records(store: &Store, manifest: &Manifest, until_us: u64) -> Result<bool, CliError> {
     for (.., partition) in manifest.partitions() {
         if let Some(chunk) = partition.chunks.first()
             && let Some(batch) = store.batches(*chunk).await?.first()
@@ -144,7 +145,7 @@ pub async fn run(
     store: &Store,
     (id, mut manifest): (BackupId, Manifest),
     args: TopicArgs,
-    max_rate: u64,
+    (max_rate, let_expire): (u64, bool),
 ) -> Result<(), CliError> {
     let backups = context.client.backups();
     let until_us = args.until_us();
@@ -156,7 +157,7 @@ pub async fn run(
         topic.name.clone_from(name);
     }
     source.extend(until_us.map(|until_us| format!(" --until {until_us}us")));
-    choose_groups(topic, &args)?;
+    let forgotten = choose_groups(topic, &args)?.filter(|_| topic.name == original_name);
     let name = topic.name.clone();
     check_compaction(topic, id, until_us, &BTreeSet::new())?;
     let mut request = v1::BeginTopicRestoreRequest {
@@ -173,6 +174,15 @@ pub async fn run(
         .check(context, "restore only the other groups")
         .await?;
     let lacks = queues.check(&plan, &args.ignore)?;
+    if let Some(group) = forgotten {
+        return Err(CliError::Unusable(format!(
+            "consumer group {group:?} had offsets in topic {name:?}, and would repeat or skip messages without them; nothing was changed. \
+             --offsets restores those of all groups, and --no-offsets leaves them out"
+        )));
+    }
+    if !plan.resumed && !let_expire {
+        expiry::check(store, &manifest).await?;
+    }
 
     let mut space = Space::of(context, &manifest, plan.max_replication).await?;
     let verified = verify(store, &manifest, until_us.unwrap_or(u64::MAX), &mut space).await?;
@@ -259,8 +269,8 @@ fn time_of(id: BackupId) -> u64 {
     id.time.as_microsecond().max(0).cast_unsigned()
 }
 
-/// Keeps the offsets that were asked for.
-fn choose_groups(topic: &mut Topic, args: &TopicArgs) -> Result<(), CliError> {
+/// Keeps the offsets that were asked for. Returns one of the groups if the arguments say nothing of them.
+fn choose_groups(topic: &mut Topic, args: &TopicArgs) -> Result<Option<String>, CliError> {
     if let Some(group) = args
         .group
         .iter()
@@ -270,10 +280,12 @@ fn choose_groups(topic: &mut Topic, args: &TopicArgs) -> Result<(), CliError> {
             "the backup has no offsets of consumer group {group:?} in that topic"
         )));
     }
+    let is_decided = args.offsets || args.no_offsets || !args.group.is_empty();
+    let forgotten = topic.groups.keys().next().filter(|_| !is_decided).cloned();
     topic
         .groups
         .retain(|group, _| args.offsets || args.group.contains(group));
-    Ok(())
+    Ok(forgotten)
 }
 
 /// Compaction removes a record in favour of a later one, so an earlier cut could lose both. If a partition has gaps of unknown age,

@@ -136,8 +136,8 @@ impl Saved {
         }
     }
 
-    /// The restore of one topic brings no schemas. A warning if its subjects had ids that this cluster lacks, or gives to others.
-    pub async fn warning_for(&self, client: &Client, topic: &str) -> Option<String> {
+    /// The restore of one topic brings no schemas. Refuses it if its subjects had ids that this cluster lacks, or gives to others.
+    pub async fn check_decodes(&self, client: &Client, topic: &str) -> Result<(), CliError> {
         let versions = self.0.entries.iter().flat_map(|entry| &entry.version);
         let ids = btree::set(
             versions
@@ -155,16 +155,18 @@ impl Saved {
                     ..Default::default()
                 })
                 .await;
-            if existing
-                .ok()
-                .and_then(|existing| existing.schema)
-                .is_none_or(|existing| existing.guid != saved.guid)
-            {
-                return Some(format!(
-                    "this cluster does not have the topic's schema {id} under that id, so its records will not decode as they did"
-                ));
+            let existing = match existing {
+                Ok(existing) => existing.schema,
+                Err(error) if [Code::NotFound, Code::Unimplemented].contains(&error.code()) => None,
+                Err(error) => return Err(error.into()),
+            };
+            if existing.is_none_or(|existing| existing.guid != saved.guid) {
+                return Err(CliError::Unusable(format!(
+                    "this cluster does not have the topic's schema {id} under that id, so its records would not decode as they did; \
+                     nothing was changed. Import the schemas with their ids first, or pass --no-schemas"
+                )));
             }
         }
-        None
+        Ok(())
     }
 }

@@ -165,7 +165,7 @@ impl Store {
             (None, None, Some(name)) => format!("other files, such as {name:?}"),
             (None, Some(earlier), _) if !names.contains(&own) => {
                 output::say(&format!(
-                    "warning: this cluster continues the backups of {earlier} after a forced recovery; they may hold messages that it lost"
+                    "this cluster continues the backups of {earlier} after a forced recovery"
                 ));
                 return self.put(&own, PutPayload::from(CLAIM_TEXT)).await;
             }

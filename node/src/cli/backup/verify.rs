@@ -15,8 +15,6 @@ const MAX_ASSIGNED_ID: u64 = 1 << 61;
 pub struct Verified {
     pub outcomes: Outcomes,
     pub largest_batch: u64,
-    /// By topic id, the time of its oldest message.
-    pub oldest_us: BTreeMap<u64, u64>,
     /// Above every producer id that a topic restore brought into the cluster that was backed up.
     pub next_producer_id: u64,
     /// By partition id, the offset of its first batch after `until_us`, if it has one.
@@ -79,10 +77,6 @@ pub async fn verify(
             }
             verified.outcomes.observe(partition, &batch);
             verified.largest_batch = verified.largest_batch.max(batch.len());
-            if batch.next_offset() > partition.start_offset {
-                let oldest = verified.oldest_us.entry(topic.topic_id).or_insert(u64::MAX);
-                *oldest = batch.base_timestamp().min(*oldest);
-            }
         }
     }
     match faults {

@@ -139,8 +139,7 @@ legacy_compose() {
 manual() {
   local commands
   commands=$(blocks docs/operations.md "$1") || return 1
-  ln -sf "$IMPRINT" "$work/imprint"
-  PATH=$work:$PATH timeout -k 5 $((2 * READY_SECONDS)) bash -euxo pipefail -c "$commands" </dev/null
+  timeout -k 5 $((2 * READY_SECONDS)) bash -euxo pipefail -c "$commands" </dev/null
 }
 
 # spread NODES REPLICAS: each node has so many replicas of the manual's topic, and the last one serves all its messages.

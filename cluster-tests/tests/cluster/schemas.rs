@@ -20,7 +20,7 @@ async fn start() -> Cluster {
 fn script(cluster: &Cluster, lines: &str) -> (String, String) {
     let avro = r#"avro() { echo "$2" | imprint schema register "$1" - --type avro "${@:3}"; }"#;
     run(&format!(
-        "export IMPRINT_SERVER={}\n{avro}\n{lines}",
+        "export IMPRINT_SERVER={0}\nimprint context set tour --server {0} >&2\n{avro}\n{lines}",
         cluster.servers().join(",")
     ))
 }

@@ -57,6 +57,7 @@ pub fn run(script: &str) -> (String, String) {
         .args(["-euo", "pipefail", "-c", script])
         .current_dir(dir.path())
         .env("PATH", format!("{bin_dir}:{path}"))
+        .env("XDG_CONFIG_HOME", dir.path().join(".config"))
         .env_remove("IMPRINT_SERVER")
         .stdin(Stdio::null())
         .output()
@@ -79,6 +80,71 @@ fn the_tour_runs_as_it_stands() {
     assert!(stdout.contains("apple\nbanana\ncherry\n"), "{stdout}");
     assert!(stdout.contains("partition 0, offset 1: banana"), "{stdout}");
     assert!(stdout.lines().any(|line| line == "BANANA"), "{stdout}");
+}
+
+/// Starts a cluster with the tour's topic and group, which the current context and the environment lead to.
+const PRODUCTION: &str = r#"
+    (timeout 300 imprint dev --nodes 1 --ephemeral --context prod >prod.log 2>&1 & echo $! >prod.pid)
+    imprint cluster wait-ready --context prod --timeout 30s
+    imprint context use prod
+    export IMPRINT_SERVER=$(grep -m 1 '^127.0.0.1:' prod.log)
+    imprint topic create orders
+    printf 'read\nunread\n' | imprint produce orders
+    imprint consume orders --group billing -n 1
+"#;
+
+#[test]
+fn the_tour_leaves_the_current_cluster_alone() {
+    let tour = blocks(&document("docs/tour.md"), "```sh tour");
+    let afterwards = r#"
+        imprint consume orders --group billing --exit-at-end
+        kill $(cat prod.pid)"#;
+    let _one_cluster_at_a_time = Cluster::lock();
+    let (stdout, _) = run(&format!("{PRODUCTION}{tour}{afterwards}"));
+    assert!(stdout.ends_with("\nunread\n"), "{stdout}");
+}
+
+#[test]
+fn the_context_of_dev_ends_with_it_and_replaces_no_other() {
+    let (stdout, _) = run(r#"
+        imprint context set mine --server localhost:1 >&2
+        ! imprint dev --nodes 1 --ephemeral --context mine 2>&1
+        imprint dev --nodes 1 --ephemeral --data data --context tour >&2 &
+        imprint --context tour cluster wait-ready --timeout 30s >&2
+        kill -KILL %1
+        wait
+        imprint --context tour topic list 2>&1 || true
+        imprint context list"#);
+    assert!(
+        stdout.contains("already have a context named mine"),
+        "{stdout}"
+    );
+    assert!(stdout.contains("no context named \"tour\""), "{stdout}");
+    assert!(
+        stdout.contains("localhost:1") && !stdout.contains("127.0.0.1"),
+        "{stdout}"
+    );
+}
+
+#[test]
+fn every_command_of_a_page_that_starts_a_cluster_names_it() {
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
+    let mut commands = 0;
+    for entry in docs.read_dir().expect("the manual") {
+        let path = entry.expect("a file").path();
+        let page = std::fs::read_to_string(&path).unwrap_or_default();
+        if !page.contains("\nimprint dev --data") {
+            continue;
+        }
+        for block in page.split("\n```").skip(1).step_by(2) {
+            for command in block.split("imprint ").skip(1) {
+                let line = command.lines().next().unwrap_or_default();
+                assert!(line.contains("--context "), "{}: {line}", path.display());
+                commands += 1;
+            }
+        }
+    }
+    assert!(commands > 50, "{commands}");
 }
 
 #[test]

@@ -81,6 +81,9 @@ pub enum Command {
     /// Run a node
     Serve(imprint_node_server::serve::ServeArgs),
     /// Run a whole cluster in one process, by default on loopback
+    #[command(
+        after_help = "With --context NAME, the cluster is saved as that context for as long as it runs. Commands that name the context then reach no other cluster."
+    )]
     Dev(imprint_node_server::dev::DevCommand),
     /// Create, list, describe, change, trim and delete topics
     #[command(subcommand)]

@@ -25,7 +25,7 @@ const REREAD_TOKEN_AFTER: Duration = Duration::from_secs(1);
 pub struct ConnectionArgs {
     /// Use the servers and credentials saved by `imprint context set` [env: IMPRINT_CONTEXT]
     #[arg(long = "context", global = true, value_name = "NAME", value_parser = private_file::name)]
-    context_name: Option<String>,
+    pub context_name: Option<String>,
     /// Use TLS; implied by --tls-ca, --tls-cert and a server written as https://HOST
     #[arg(long = "tls", global = true)]
     use_tls: bool,
@@ -72,9 +72,17 @@ impl ConnectionArgs {
     }
 }
 
-/// The servers and the security settings of a client command. May prompt for a password.
-pub fn resolve(global: &GlobalArgs) -> Result<(Vec<String>, Security), CliError> {
-    let mut profile = merged(global)?;
+/// The cluster that a client command talks to.
+pub struct Resolved {
+    pub servers: Vec<String>,
+    pub security: Security,
+    /// The context that named the servers.
+    pub context: Option<String>,
+}
+
+/// May prompt for a password.
+pub fn resolve(global: &GlobalArgs) -> Result<Resolved, CliError> {
+    let (mut profile, context) = merged(global)?;
     if profile.servers.is_empty() {
         profile.servers.clone_from(&global.server);
     }
@@ -92,30 +100,53 @@ pub fn resolve(global: &GlobalArgs) -> Result<(Vec<String>, Security), CliError>
     if let (Some(file), Some(first)) = (file.filter(|file| file.is_file()), profile.token) {
         security = security.with_credentials(reloading_token(file, first));
     }
-    Ok((profile.servers, security))
+    Ok(Resolved {
+        servers: profile.servers,
+        security,
+        context,
+    })
 }
 
-fn merged(global: &GlobalArgs) -> Result<Profile, CliError> {
+/// The settings, and the name of their context if the servers are among that context's.
+fn merged(global: &GlobalArgs) -> Result<(Profile, Option<String>), CliError> {
     let (flags, environment) = (from_flags(global)?, from_environment(global));
+    let covers = |context: &Profile, given: &Profile| {
+        let mut servers = given.servers.iter();
+        servers.all(|server| context.servers.contains(server))
+    };
     if let Some(name) = &global.connection.context_name {
-        return Ok(flags.or(saved(name)?).or(environment));
+        let context = saved(name)?;
+        let name = covers(&context, &flags).then(|| name.clone());
+        return Ok((flags.or(context).or(environment), name));
     }
-    let given = flags.or(environment);
-    if let Some(name) = variable("IMPRINT_CONTEXT") {
-        return Ok(given.or(saved(&name)?));
-    }
-    let current = Store::locate().ok().and_then(|store| store.current());
-    Ok(match current.as_deref().map(saved).transpose()? {
-        Some(current)
-            if given
-                .servers
-                .iter()
-                .all(|server| current.servers.contains(server)) =>
-        {
-            given.or(current)
-        }
-        _ => given,
+    let (given, named) = (flags.or(environment), variable("IMPRINT_CONTEXT"));
+    let is_named = named.is_some();
+    let Some(name) = named.or_else(|| Store::locate().ok()?.current()) else {
+        return Ok((given, None));
+    };
+    let context = saved(&name)?;
+    Ok(match (covers(&context, &given), is_named) {
+        (true, _) => (given.or(context), Some(name)),
+        (false, true) => (given.or(context), None),
+        (false, false) => (given, None),
     })
+}
+
+/// Waits for the context of `--context`, which `imprint dev` saves only once its nodes are ready. Returns the time that is left.
+pub fn await_context(global: &GlobalArgs, wait: Duration) -> Duration {
+    const PAUSE: Duration = Duration::from_millis(50);
+    let Some(name) = &global.connection.context_name else {
+        return wait;
+    };
+    let mut left = wait;
+    while left > PAUSE && matches!(saved(name), Err(CliError::NoSuchContext(_))) {
+        if left == wait {
+            say(&format!("waiting for the context {name}"));
+        }
+        std::thread::sleep(PAUSE);
+        left -= PAUSE;
+    }
+    left
 }
 
 pub fn from_flags(global: &GlobalArgs) -> Result<Profile, CliError> {
@@ -133,6 +164,7 @@ pub fn from_flags(global: &GlobalArgs) -> Result<Profile, CliError> {
             .map(secret)
             .transpose()?,
         token: args.login_token_file.as_deref().map(secret).transpose()?,
+        temporary: false,
     })
 }
 
@@ -146,6 +178,7 @@ fn from_environment(global: &GlobalArgs) -> Profile {
         user: variable("IMPRINT_USER"),
         password: variable("IMPRINT_PASSWORD"),
         token: variable("IMPRINT_TOKEN"),
+        temporary: false,
     }
 }
 

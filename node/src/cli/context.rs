@@ -1,6 +1,7 @@
 //! What every client command starts from: the client, the form of the output, the time it may take.
 
 use super::args::{Format, GlobalArgs, PartitionArgs};
+use super::connection::Resolved;
 use super::exit::CliError;
 use imprint_client::{Admin, Client, ClientOptions, Security};
 use imprint_node_state::support::runtime::ignores_hangup;
@@ -13,6 +14,8 @@ pub struct Context {
     pub client: Client,
     /// What `client` was made with, for commands that need another client.
     pub security: Security,
+    /// The saved context that named the servers.
+    pub name: Option<String>,
     /// Form of the output.
     pub format: Format,
     /// Whether the environment says so, for all commands alike: it gives way where it doesn't fit.
@@ -31,15 +34,34 @@ impl Context {
             options.deadline = timeout;
             options.connect_timeout = options.connect_timeout.min(timeout);
         }
-        let (servers, security) = super::connection::resolve(global)?;
+        let Resolved {
+            servers,
+            security,
+            context: name,
+        } = super::connection::resolve(global)?;
         Ok(Context {
             client: super::dial::connect(&servers, options, security.clone())?,
             security,
+            name,
             format: global.output,
             format_is_wish: std::env::var_os("IMPRINT_OUTPUT").is_some(),
             timeout: global.timeout,
             no_color: global.no_color,
         })
+    }
+
+    /// As [`super::confirm::confirm`], with the cluster's name before the question.
+    pub fn confirm(&self, question: &str, yes: bool) -> Result<(), CliError> {
+        super::confirm::confirm(&self.about_cluster(question), yes)
+    }
+
+    /// Whoever answers a question may have forgotten which context is current.
+    pub fn about_cluster(&self, question: &str) -> String {
+        let servers = Vec::from_iter(self.client.servers()).join(",");
+        match &self.name {
+            Some(name) => format!("Cluster {name} ({servers}): {question}"),
+            None => format!("Cluster at {servers}: {question}"),
+        }
     }
 
     /// The administrative calls.

@@ -87,7 +87,10 @@ fn list(format: Format, store: &Store) -> Result<(), CliError> {
     let mut table = Table::new(&["CURRENT", "NAME", "SERVERS", "TLS", "LOGIN", "USER"]);
     let mut values = Vec::new();
     for name in store.names()? {
-        let (profile, is_current) = (saved(&name)?, current.as_ref() == Some(&name));
+        let Some(profile) = store.get(&name)? else {
+            continue;
+        };
+        let is_current = current.as_ref() == Some(&name);
         values.push(json!({
             "name": name,
             "current": is_current,

@@ -86,7 +86,10 @@ pub fn main() -> ExitCode {
     }
     match cli.command {
         Command::Serve(args) => imprint_node_server::serve::run(args),
-        Command::Dev(args) => imprint_node_server::dev::run_command(args),
+        Command::Dev(args) => imprint_node_server::dev::run_command(
+            args,
+            cli.global.connection.context_name.as_deref(),
+        ),
         Command::Tls(command) => ended(&cli.global, tls::run(cli.global.output, command)),
         Command::Context(command) => ended(&cli.global, contexts::run(&cli.global, command)),
         Command::Log(args) => ended(&cli.global, log::run(&cli.global, args)),
@@ -96,7 +99,16 @@ pub fn main() -> ExitCode {
             explain::run(cli.global.output, reason.as_deref()),
         ),
         Command::Version => ended(&cli.global, output::version(cli.global.output)),
-        command => run_client(&cli.global, command),
+        command => {
+            if let Command::Cluster(cluster::ClusterCommand::WaitReady { .. }) = command {
+                let wait = cli.global.timeout.unwrap_or(cluster::ready::DEFAULT_WAIT);
+                let left = connection::await_context(&cli.global, wait);
+                if left < wait {
+                    cli.global.timeout = Some(left);
+                }
+            }
+            run_client(&cli.global, command)
+        }
     }
 }
 

@@ -139,7 +139,9 @@ async fn long_iceberg_gets_each_record_once_from_one_coordinator_while_workers_j
         cluster.servers().join(","),
         recipe(&cluster, "sh", workers[0].port),
     );
-    tour::run(&format!("export IMPRINT_SERVER={servers}\n{commands}"));
+    tour::run(&format!(
+        "imprint context set recipes --server {servers}\n{commands}"
+    ));
     let producer = cluster
         .client()
         .producer("events", ProducerOptions::default())

@@ -13,7 +13,10 @@ use crate::{
     logging::ExitOnPanic,
     node::{Node, NodeError, RunningNode, Seams},
     serve::{EXIT_CONFIG, LAST_WAIT, StopSignals, say},
-    support::suggest::suggest,
+    support::{
+        contexts::{Store, TemporaryContext},
+        suggest::suggest,
+    },
 };
 use imprint_proto::ids::NodeId;
 use imprint_raft::{causes::with_causes, disk::RealDisk};
@@ -221,14 +224,18 @@ impl DevCluster {
 /// Runs a cluster until it is asked to stop. Blocking; builds its own runtime, so it must be called
 /// outside of one.
 pub fn run(args: DevArgs) -> ExitCode {
-    run_command(DevCommand {
-        args,
-        secure: false,
-        network: NetworkArgs::default(),
-        set: Vec::new(),
-    })
+    run_command(
+        DevCommand {
+            args,
+            secure: false,
+            network: NetworkArgs::default(),
+            set: Vec::new(),
+        },
+        None,
+    )
 }
 
+/// `context` names a context that leads to the cluster while it runs.
 pub fn run_command(
     DevCommand {
         args,
@@ -236,7 +243,13 @@ pub fn run_command(
         network,
         set,
     }: DevCommand,
+    context: Option<&str>,
 ) -> ExitCode {
+    // `--secure` writes that context anyway.
+    let context = context.filter(|name| !secure || *name != secure::CONTEXT);
+    if let Some(Err(error)) = context.map(|name| Store::locate()?.check_free(name)) {
+        return complain(&error.to_string());
+    }
     if let Err(problem) = network.check(args.nodes) {
         say(format_args!("imprint dev: {problem}"));
         return ExitCode::from(EXIT_CONFIG);
@@ -270,7 +283,8 @@ pub fn run_command(
     match runtime {
         Ok(runtime) => {
             let exit_on_panic = ExitOnPanic::install();
-            let code = runtime.block_on(dev(&args, &network, &set, &data, secured.as_ref()));
+            let code =
+                runtime.block_on(dev(&args, &network, &set, &data, secured.as_ref(), context));
             drop(exit_on_panic);
             if let Some(secured) = secured.filter(|_| data.temporary) {
                 secured.remove_context();
@@ -293,6 +307,7 @@ async fn dev(
     set: &[String],
     data: &DataDir,
     secured: Option<&Secured>,
+    context: Option<&str>,
 ) -> ExitCode {
     let started = Instant::now();
     let mut stop = match StopSignals::listen_as_command() {
@@ -338,14 +353,32 @@ async fn dev(
         Ok(cluster) => cluster,
         Err(error) => return complain(&with_causes(error.as_ref())),
     };
-    if let Some(Err(error)) = secured.map(|secured| secured.save_context(&cluster.servers())) {
-        cluster.shutdown().await;
-        return complain(&format!("can't write the context: {error}"));
-    }
-    announce(&cluster, data, secured, started);
+    let saved = match save_contexts(&cluster, secured, context) {
+        Ok(saved) => saved,
+        Err(error) => {
+            cluster.shutdown().await;
+            return complain(&format!("can't write the context: {error}"));
+        }
+    };
+    announce(&cluster, data, secured, context, started);
     stop.asked().await;
+    drop(saved);
     cluster.shutdown().await;
     ExitCode::SUCCESS
+}
+
+fn save_contexts(
+    cluster: &DevCluster,
+    secured: Option<&Secured>,
+    context: Option<&str>,
+) -> io::Result<Option<TemporaryContext>> {
+    let mut profile = secured.map(Secured::login).unwrap_or_default();
+    profile.servers = cluster.servers().split(',').map(str::to_owned).collect();
+    if let Some(secured) = secured {
+        secured.save_context(profile.clone())?;
+    }
+    let save = |name| Store::locate()?.put_temporary(name, profile);
+    context.map(save).transpose()
 }
 
 /// The settings of the node at `index`. Those in `set` win.
@@ -382,7 +415,13 @@ fn load(
     Ok((config, Settings::of(&written)))
 }
 
-fn announce(cluster: &DevCluster, data: &DataDir, secured: Option<&Secured>, started: Instant) {
+fn announce(
+    cluster: &DevCluster,
+    data: &DataDir,
+    secured: Option<&Secured>,
+    context: Option<&str>,
+    started: Instant,
+) {
     let servers = cluster.servers();
     // The cluster serves whether or not anybody reads this.
     let _ = writeln!(io::stdout(), "{servers}");
@@ -417,20 +456,15 @@ fn announce(cluster: &DevCluster, data: &DataDir, secured: Option<&Secured>, sta
         ));
     }
     say(format_args!("kafka: {}", cluster.kafka_servers()));
-    match secured {
-        Some(secured) => {
-            say(format_args!("CA certificate: {}", secured.ca().display()));
-            say(format_args!(
-                "try: imprint topic create hello --context dev"
-            ));
-        }
-        None => say(format_args!(
-            "try: {}",
-            suggest("topic create")
-                .arg("hello")
-                .flag("--server", &servers)
-        )),
+    if let Some(secured) = secured {
+        say(format_args!("CA certificate: {}", secured.ca().display()));
     }
+    let (flag, value) = match context.or(secured.map(|_| secure::CONTEXT)) {
+        Some(name) => ("--context", name),
+        None => ("--server", servers.as_str()),
+    };
+    let command = suggest("topic create").arg("hello").flag(flag, value);
+    say(format_args!("try: {command}"));
 }
 
 /// Where the data goes.

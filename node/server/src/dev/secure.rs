@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-const CONTEXT: &str = "dev";
+pub(super) const CONTEXT: &str = "dev";
 const CERTIFICATES: &str = "dev-tls";
 
 pub(super) struct Secured {
@@ -54,16 +54,19 @@ impl Secured {
         Pair::ca(&self.dir).cert
     }
 
-    pub fn save_context(&self, servers: &str) -> io::Result<()> {
+    /// The administrator's, without servers.
+    pub fn login(&self) -> Profile {
         let admin = Pair::named(&self.dir, ADMIN);
-        let profile = Profile {
-            servers: servers.split(',').map(str::to_owned).collect(),
+        Profile {
             tls: true,
             tls_ca: Some(self.ca()),
             tls_cert: Some(admin.cert),
             tls_key: Some(admin.key),
             ..Profile::default()
-        };
+        }
+    }
+
+    pub fn save_context(&self, profile: Profile) -> io::Result<()> {
         self.store.put(CONTEXT, profile)
     }
 

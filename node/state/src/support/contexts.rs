@@ -4,7 +4,13 @@
 
 use crate::support::private_file::{self, SECRET};
 use serde::{Deserialize, Serialize};
-use std::{env, fs, io, path::PathBuf};
+use std::{
+    env,
+    fs::{self, File, TryLockError},
+    io,
+    os::unix::fs::MetadataExt,
+    path::PathBuf,
+};
 
 /// Connection settings from one source: flags, the environment or a context. Not `Debug`, since it holds secrets.
 #[derive(Default, Clone, Serialize, Deserialize)]
@@ -18,6 +24,9 @@ pub struct Profile {
     pub user: Option<String>,
     pub password: Option<String>,
     pub token: Option<String>,
+    /// The context exists only while a process holds a lock on its file; see [`Store::put_temporary`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub temporary: bool,
 }
 
 impl Profile {
@@ -70,7 +79,7 @@ impl Store {
         Ok(self.dir.join(format!("contexts/{name}.toml")))
     }
 
-    /// Sorted.
+    /// Sorted. [`Store::get`] does not find a temporary context whose process was killed.
     pub fn names(&self) -> io::Result<Vec<String>> {
         let dir = self.dir.join("contexts");
         let entries = fs::read_dir(&dir).map_err(|error| private_file::named(&dir, &error));
@@ -89,7 +98,7 @@ impl Store {
         let Some(text) = if_found(private_file::read(&path))? else {
             return Ok(None);
         };
-        toml::from_str(&text).map(Some).map_err(|error| {
+        let profile: Profile = toml::from_str(&text).map_err(|error| {
             // The parser's message may quote a secret.
             let before = text.bytes().take(error.span().map_or(0, |span| span.start));
             let line = 1 + before.filter(|byte| *byte == b'\n').count();
@@ -97,7 +106,39 @@ impl Store {
                 "{}:{line}: invalid TOML, unknown key or wrong type",
                 path.display()
             ))
+        })?;
+        let is_locked =
+            |file: File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+        Ok(Some(profile).filter(|it| !it.temporary || File::open(&path).is_ok_and(is_locked)))
+    }
+
+    /// Saves a context that ends with this process, even a killed one. So it never leads to whatever takes over its ports.
+    pub fn put_temporary(self, name: &str, profile: Profile) -> io::Result<TemporaryContext> {
+        self.check_free(name)?;
+        let temporary = true;
+        self.put(
+            name,
+            Profile {
+                temporary,
+                ..profile
+            },
+        )?;
+        let lock = File::open(self.path(name)?)?;
+        lock.lock()?;
+        Ok(TemporaryContext {
+            store: self,
+            name: name.to_owned(),
+            lock,
         })
+    }
+
+    pub fn check_free(&self, name: &str) -> io::Result<()> {
+        match self.get(name)? {
+            None => Ok(()),
+            Some(_) => Err(io::Error::other(format!(
+                "you already have a context named {name}; choose another name"
+            ))),
+        }
     }
 
     pub fn put(&self, name: &str, mut profile: Profile) -> io::Result<()> {
@@ -135,6 +176,22 @@ impl Store {
             name.unwrap_or_default(),
             SECRET,
         )
+    }
+}
+
+/// Removes the context when it is dropped, unless someone has saved another under its name.
+pub struct TemporaryContext {
+    store: Store,
+    name: String,
+    lock: File,
+}
+
+impl Drop for TemporaryContext {
+    fn drop(&mut self) {
+        // Replacing a context unlinks its file. One that cannot be removed ends with the lock.
+        if self.lock.metadata().is_ok_and(|file| file.nlink() > 0) {
+            let _ = self.store.remove(&self.name);
+        }
     }
 }
 

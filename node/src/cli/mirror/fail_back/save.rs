@@ -129,6 +129,7 @@ fn connect_old(context: &Context, args: &SaveArgs) -> Result<Context, CliError> 
     Ok(Context {
         client: dial::connect(&servers, context.client.options().clone(), security.clone())?,
         security,
+        name: args.old_context.clone(),
         ..context.clone()
     })
 }

@@ -177,7 +177,8 @@ impl Admin {
     /// Sets some settings of a topic and resets others to their defaults, atomically.
     ///
     /// # Errors
-    /// `TOPIC_NOT_FOUND`, `INVALID_ARGUMENT` for a bad setting, or another of the [common errors](ClientError#common-errors).
+    /// `TOPIC_NOT_FOUND`, `INVALID_ARGUMENT` for a bad setting, `CONFIRMATION_REQUIRED` if the change would delete stored
+    /// messages, or another of the [common errors](ClientError#common-errors).
     /// If the outcome is unknown, the settings may have changed; repeating the call is safe.
     pub async fn update_topic(
         &self,
@@ -203,11 +204,31 @@ impl Admin {
             name: name.to_owned(),
             set,
             unset,
+            accept_deletion: false,
         };
         self.client.ask_with(request, self.policy()).await
     }
 
-    /// What [`Admin::update_topic_with_warnings`] would return. Changes nothing.
+    /// As [`Admin::update_topic_with_warnings`], also if the change deletes stored messages.
+    ///
+    /// # Errors
+    /// Those of [`Admin::update_topic`], except `CONFIRMATION_REQUIRED`.
+    pub async fn update_topic_accepting_deletion(
+        &self,
+        name: &str,
+        set: HashMap<String, String>,
+        unset: Vec<String>,
+    ) -> Result<v1::UpdateTopicResponse, ClientError> {
+        let request = v1::UpdateTopicRequest {
+            name: name.to_owned(),
+            set,
+            unset,
+            accept_deletion: true,
+        };
+        self.client.ask_with(request, self.policy()).await
+    }
+
+    /// What [`Admin::update_topic_accepting_deletion`] would return. Changes nothing.
     ///
     /// # Errors
     /// Those of [`Admin::update_topic`], or the code `Unimplemented` from a server that is too old.

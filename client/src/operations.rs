@@ -10,7 +10,8 @@ impl Admin {
     /// With more than 1,000, 30 s are added to the deadline.
     ///
     /// # Errors
-    /// `TOPIC_NOT_FOUND`, `INVALID_ARGUMENT` if the topic already has `total` partitions or more, or another of the [common
+    /// `TOPIC_NOT_FOUND`, `INVALID_ARGUMENT` if the topic already has `total` partitions or more, `CONFIRMATION_REQUIRED` if
+    /// compaction or a queue's key order relies on where its keys are, or another of the [common
     /// errors](ClientError#common-errors). `NOT_USABLE_YET` means that the partitions were added but are not ready. If the
     /// outcome is unknown, they may have been added: check with [`Admin::get_topic`].
     pub async fn add_partitions(
@@ -23,6 +24,26 @@ impl Admin {
             topic: topic.to_owned(),
             total,
             dry_run,
+            move_keys: false,
+        };
+        let policy = Policy::once_for_partitions(total);
+        self.client.ask_with(request, policy).await
+    }
+
+    /// As [`Admin::add_partitions`], also where that breaks compaction or a queue's key order.
+    ///
+    /// # Errors
+    /// Those of [`Admin::add_partitions`], except `CONFIRMATION_REQUIRED`.
+    pub async fn add_partitions_moving_keys(
+        &self,
+        topic: &str,
+        total: u32,
+    ) -> Result<v1::AddPartitionsResponse, ClientError> {
+        let request = v1::AddPartitionsRequest {
+            topic: topic.to_owned(),
+            total,
+            dry_run: false,
+            move_keys: true,
         };
         let policy = Policy::once_for_partitions(total);
         self.client.ask_with(request, policy).await

@@ -151,8 +151,8 @@ topics() {
   check "it has the setting" has_setting retention_ms 2592000000
   check "it is still protected" has_setting protected true
   check "a shorter retention fails the upgrade" fails_with imprint-topics \
-    with_topics '[{"name": "orders", "partitions": 2, "config": {"retention.ms": 30}}, {"name": "events", "config": {"retention.ms": 30}}, {"name": "later"}]'
-  check "the job names the way on" prints 'imprint topic alter events --set retention_ms=30' kubectl logs job/imprint-topics
+    with_topics '[{"name": "orders", "partitions": 2, "config": {"retention.ms": "30ms"}}, {"name": "events", "replicas": 1}, {"name": "later"}]'
+  check "the job names the way on" prints 'imprint topic set-replication events 1' kubectl logs job/imprint-topics
   check "the retention stays" has_setting retention_ms 2592000000
   check "the other topic is created" has_topic later 1
   check "a bad value fails the upgrade" fails_with imprint-topics with_topics '[{"name": "later", "config": {"segment.ms": "'"$variable"'"}}]'

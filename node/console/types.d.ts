@@ -38,7 +38,7 @@ export interface Posts {
   produce: { partition: number; offset: string };
   "reset-group": Reset[];
   /** What the new settings delete, if it is a dry run. */
-  "update-topic": { deletes: string[] };
+  "update-topic": { deletes: string[]; deletes_stored: boolean };
   "delete-topic": object;
   "delete-group": object;
   grant: object;

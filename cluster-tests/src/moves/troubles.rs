@@ -177,7 +177,7 @@ impl<'a, S: Sites> Troubled<'a, S> {
         let setting = || [("retention_ms".to_owned(), retention.to_owned())].into();
         retry(async || {
             admin
-                .update_topic(&topic, setting(), Vec::new())
+                .update_topic_accepting_deletion(&topic, setting(), Vec::new())
                 .await
                 .map(drop)
         })

@@ -54,7 +54,14 @@ async fn after_the_maximum_lag_no_file_of_an_idle_topic_has_a_deleted_value() {
     // This node misses the tombstones and the pass.
     assert_eq!(cluster.stop(3), Some(0));
     produce(&cluster, "deleted", "");
-    cluster.imprint_ok(&["topic", "alter", "t", "--set", "max_compaction_lag_ms=100"]);
+    cluster.imprint_ok(&[
+        "topic",
+        "alter",
+        "t",
+        "--set",
+        "max_compaction_lag_ms=100ms",
+        "-y",
+    ]);
     for id in 1..=3 {
         if id == 3 {
             cluster.start_node(id);

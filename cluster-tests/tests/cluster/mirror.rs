@@ -315,11 +315,11 @@ async fn a_mistake_at_the_source_deletes_nothing_and_a_backup_restores_an_ordina
     }
     ok(&standby, &link(&main, ""));
     wait_state(&standby, &topics, "mirroring").await;
-    ok(&standby, "topic alter trimmed --set retention_ms=1");
+    ok(&standby, "topic alter trimmed --set retention_ms=1ms --yes");
     ok(&main, "topic delete gone --yes");
     ok(&main, "topic create gone");
     write(&main, "gone", 30, 2).await;
-    ok(&main, "topic alter short --set retention_ms=1");
+    ok(&main, "topic alter short --set retention_ms=1ms --yes");
     for topic in ["trimmed", "a-repartition"] {
         ok(&main, &format!("topic trim {topic} --before 5 --yes"));
     }
@@ -373,7 +373,10 @@ async fn a_changed_cleanup_policy_deletes_nothing_that_the_source_keeps() {
 
     ok(&main, "topic alter thinned --set cleanup_policy=delete");
     ok(&main, "topic alter table --set cleanup_policy=delete");
-    ok(&main, "topic alter stream --set cleanup_policy=compact");
+    ok(
+        &main,
+        "topic alter stream --set cleanup_policy=compact --yes",
+    );
     for topic in topics {
         says(
             &standby,

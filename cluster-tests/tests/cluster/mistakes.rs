@@ -124,7 +124,7 @@ async fn a_change_that_deletes_messages_says_how_many() {
         |cluster: &Cluster, change: &str| run(cluster, &format!("topic alter t {change}")).1;
     for (change, warning) in [
         (
-            "--set retention_ms=1",
+            "--set retention_ms=1ms",
             "older than 1ms, which is now up to 5 of them (5 are stored)",
         ),
         (
@@ -154,8 +154,8 @@ async fn a_change_that_deletes_messages_says_how_many() {
     run(&cluster, "topic create kept --set protected=true");
     for change in [
         "t --set retention_ms=soon",
-        "missing --set retention_ms=1",
-        "kept --set retention_ms=1",
+        "missing --set retention_ms=1ms",
+        "kept --set retention_ms=1ms",
     ] {
         let refused = try_run(&cluster, &format!("topic alter {change} --dry-run"));
         assert_ne!(refused.0, Some(0), "{change}");
@@ -164,12 +164,12 @@ async fn a_change_that_deletes_messages_says_how_many() {
 
     // A limit that was ignored comes into force.
     assert_eq!(
-        warnings(&cluster, "--set cleanup_policy=none --set retention_ms=1"),
+        warnings(&cluster, "--set cleanup_policy=none --set retention_ms=1ms"),
         ""
     );
     let dry = warnings(&cluster, "--unset cleanup_policy --dry-run");
     assert_has(&dry, "up to 5 of them");
-    assert_eq!(warnings(&cluster, "--unset cleanup_policy"), dry);
+    assert_eq!(warnings(&cluster, "--unset cleanup_policy --yes"), dry);
 
     run(&cluster, "topic create single -p 3 -r 1");
     cluster.kill(3);
@@ -222,7 +222,7 @@ async fn closing_segments_sooner_counts_as_deleting_under_a_size_limit_or_compac
         let (status, _, stderr) = try_run(&cluster, &apply(&cluster, topic, ("segment.ms", "100")));
         assert_eq!(status, Some(1), "{stderr}");
         assert_has(&stderr, "could delete");
-        let alter = format!("topic alter {topic} --set segment_ms=100");
+        let alter = format!("topic alter {topic} --set segment_ms=100 --yes");
         assert_has(&run(&cluster, &alter).1, warning);
         assert_eq!(settings()["segment_ms"], "100");
     }
@@ -243,23 +243,6 @@ async fn a_compaction_on_request_counts_as_closing_segments_sooner() {
     let (status, _, stderr) = try_run(&cluster, "topic compact t");
     assert_eq!(status, Some(1), "{stderr}");
     assert_has(&stderr, "which refuses a compaction on request");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_retention_that_lacks_its_unit_is_warned_of_at_creation() {
-    const WARNING: &str = "this deletes the messages that are older than 7ms";
-    let cluster = start_one_node(None).await;
-    let apply = apply(&cluster, "applied", ("retention.ms", "7"));
-    let dry_run = format!("{apply} --dry-run");
-    for line in ["topic create t --set retention.ms=7", &dry_run, &apply] {
-        assert_has(&run(&cluster, line).1, WARNING);
-    }
-    for line in [
-        "topic create week --set retention.ms=7d",
-        "topic create table --set retention.ms=7 --set cleanup.policy=compact",
-    ] {
-        assert!(!run(&cluster, line).1.contains("deletes"), "{line}");
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -381,7 +381,14 @@ async fn read_and_expire_objects(released: &Path) {
     cluster.start_all().await;
     cluster.wait_version(LATEST).await;
     tiered::check(&cluster);
-    cluster.imprint_ok(&["topic", "alter", tiered::TOPIC, "--set", "retention_ms=1"]);
+    cluster.imprint_ok(&[
+        "topic",
+        "alter",
+        tiered::TOPIC,
+        "--set",
+        "retention_ms=1ms",
+        "-y",
+    ]);
     eventually!(
         "only claims are left",
         imprint_cluster_tests::tamper::files_below(&cluster.dir().join("bucket")),
@@ -572,7 +579,7 @@ async fn an_upgrade_compacts_nothing_until_told_and_the_release_then_reads_past_
 
     let consume = "consume t -e --isolation uncommitted";
     let enable = "cluster features enable compaction";
-    for step in [enable, "topic alter t --set compaction=true"] {
+    for step in [enable, "topic alter t --set compaction=true --yes"] {
         let described = text(&current, &cluster, "topic describe t", 0);
         assert!(described.contains("nothing is compacted"), "{described}");
         assert!(!cluster.imprint(&["topic", "compact", "t"]).status.success());

@@ -301,7 +301,14 @@ async fn settings_that_change_leave_replicas_identical() {
     cluster.imprint_ok(&["verify", TOPIC]);
     let files = same_files(&cluster).await;
     assert!(files.len() > 4, "{} segments", files.len());
-    cluster.imprint_ok(&["topic", "alter", TOPIC, "--set", "retention_bytes=256KiB"]);
+    cluster.imprint_ok(&[
+        "topic",
+        "alter",
+        TOPIC,
+        "--set",
+        "retention_bytes=256KiB",
+        "-y",
+    ]);
     let start = settled_above(&cluster, 0).await;
     begins_everywhere(&cluster, start, 20_000).await;
     cluster.imprint_ok(&["verify", TOPIC]);

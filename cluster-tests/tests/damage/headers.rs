@@ -97,9 +97,9 @@ impl Aged {
 
     /// Sets the retention time, and checks the first deletion.
     async fn expire(&self, retention: Duration) {
-        let setting = format!("retention_ms={}", retention.as_millis());
+        let setting = format!("retention_ms={}ms", retention.as_millis());
         self.cluster
-            .imprint_ok(&["topic", "alter", TOPIC, "--set", &setting]);
+            .imprint_ok(&["topic", "alter", TOPIC, "--set", &setting, "--yes"]);
         let client = self.cluster.client();
         let start = eventually!(within = retention + PATIENCE, "the old message expires", {
             let offsets = client.offsets(TOPIC, &[0], None).await.ok()?;

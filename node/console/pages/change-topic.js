@@ -31,14 +31,15 @@ export function changeSettingsAction({ session, signal }, name, topic) {
       const unset = [...before.keys()].filter((key) => !after.has(key));
       if (set.length + unset.length === 0) throw new ApiError(400, "nothing is changed");
       const request = { name, set: Object.fromEntries(set), unset };
-      const { deletes } = await post("update-topic", { ...request, dry_run: true }, signal);
+      const { deletes, deletes_stored } = await post("update-topic", { ...request, dry_run: true }, signal);
       /** @type {[string, string][]} */
       const changes = [...set.map(([key]) => key), ...unset].map((key) => [
         key,
         `${before.get(key) ?? "default"} → ${after.get(key) ?? "default"}`,
       ]);
       async function apply() {
-        await post("update-topic", { ...request, dry_run: false }, signal);
+        // Confirm accepts a deletion only if the review showed one.
+        await post("update-topic", { ...request, dry_run: false, accept_deletion: deletes_stored }, signal);
         await topic.load();
         return notice("good", "Changed the settings.");
       }

@@ -9,6 +9,7 @@ mod positions;
 mod process;
 mod queues;
 mod quotas;
+mod safeguards;
 mod signals;
 mod suggestions;
 mod support_bundle;

@@ -375,6 +375,7 @@ async fn retain(cluster: &Cluster, topic: &str, time: &str) {
     let update = v1::UpdateTopicRequest {
         name: topic.into(),
         set: logs::settings(&[("retention_ms", time)]),
+        accept_deletion: true,
         ..Default::default()
     };
     cluster.call(update).await;

@@ -318,9 +318,7 @@ async fn adopted_segments_read_as_before_after_an_outage_a_restart_and_a_trim() 
     assert!(journal.segments().len() > 4 && !journal.has_history());
     drop(journal);
 
-    let set = [("cleanup_policy".into(), "compact".into())].into();
-    let admin = cluster.client.admin();
-    admin.update_topic("t", set, Vec::new()).await.unwrap();
+    cluster.alter(&[("cleanup_policy", "compact")]).await;
     for node in cluster.nodes.keys() {
         cluster.wait_adopted(*node, sealed_end).await;
     }
@@ -365,7 +363,7 @@ async fn adopted_segments_read_as_before_after_an_outage_a_restart_and_a_trim() 
         before: Position::Offset(start),
         dry_run: false,
     };
-    let trimmed = admin.trim_topic(trim).await.unwrap();
+    let trimmed = cluster.client.admin().trim_topic(trim).await.unwrap();
     assert_eq!(trimmed[0].start_offset, start, "{trimmed:?}");
     for node in NODES {
         let journal = cluster.journal(node).await;

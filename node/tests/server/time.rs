@@ -93,7 +93,11 @@ impl Nodes {
         let topic = NewTopic {
             name: TOPIC.into(),
             partitions: count.into(),
-            settings: [("retention_ms".into(), RETENTION.as_millis().to_string())].into(),
+            settings: [(
+                "retention_ms".into(),
+                format!("{}ms", RETENTION.as_millis()),
+            )]
+            .into(),
             ..NewTopic::default()
         };
         nodes.topic = nodes

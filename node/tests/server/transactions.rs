@@ -209,10 +209,10 @@ async fn retention_stops_at_an_open_transaction() {
     let start_offset = eventually!("retention trims", {
         // Each change of the settings starts a retention check.
         retention_ms = 3 - retention_ms;
-        let set = [("retention_ms".to_owned(), format!("{retention_ms}"))];
+        let set = [("retention_ms".to_owned(), format!("{retention_ms}ms"))];
         client
             .admin()
-            .update_topic("a", set.into_iter().collect(), Vec::new())
+            .update_topic_accepting_deletion("a", set.into_iter().collect(), Vec::new())
             .await
             .unwrap();
 

@@ -67,7 +67,7 @@ async fn each_backup_has_the_log_as_the_last_pass_left_it() {
     shell.produce(&cluster, KEYED, "gone=\n");
     shell.produce(&cluster, &format!("{KEYED} --transactional-id x"), "b=1\n");
     abort(&cluster, "a").await;
-    shell.run(&cluster, "topic alter t --set delete_retention_ms=0");
+    shell.run(&cluster, "topic alter t --set delete_retention_ms=0 --yes");
     shell.run(&cluster, COMPACT);
     eventually!(
         "the tombstone is removed",

@@ -139,7 +139,7 @@ async fn clients_and_retention_wait_for_a_restore_which_can_be_abandoned() {
         );
     };
     interrupt().await;
-    shell.run(&cluster, "topic alter log --set retention_bytes=1");
+    shell.run(&cluster, "topic alter log --set retention_bytes=1B --yes");
     let (batch, groups) = (batch_of(b"early"), client.groups());
     let (sent, polled, fetched) = tokio::join!(
         client.send("log", 0, &batch, SendOptions::default()),

@@ -94,7 +94,10 @@ async fn a_pass_without_room_keeps_its_inputs_names_the_cause_and_finishes_later
             fillers.push(filler);
         }
         if leave_bytes > 0 {
-            run(&cluster, "topic alter table --set min_compaction_lag_ms=0");
+            run(
+                &cluster,
+                "topic alter table --set min_compaction_lag_ms=0 --yes",
+            );
         }
         let error = refusal(&cluster, COMPACT);
         assert!(error.contains("the disk is full"), "{leave_bytes}: {error}");

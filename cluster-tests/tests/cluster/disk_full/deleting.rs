@@ -43,8 +43,11 @@ async fn every_way_of_deleting_frees_disks_that_one_segment_has_filled() {
     cluster.wait_version(3).await;
     for (topic, deletion) in [
         ("trimmed", "topic trim trimmed --before end --yes"),
-        ("expired", "topic alter expired --set retention_ms=1s"),
-        ("limited", "topic alter limited --set retention_bytes=1"),
+        ("expired", "topic alter expired --set retention_ms=1s --yes"),
+        (
+            "limited",
+            "topic alter limited --set retention_bytes=1B --yes",
+        ),
         ("deleted", "topic delete deleted --yes"),
     ] {
         cluster.create_topic(topic, &[]).await;

@@ -19,7 +19,7 @@ async fn long_kafka_configs_alters_and_describes_topics_brokers_and_groups() {
     for (resource, config, default) in [
         (
             "--topic t",
-            "min.insync.replicas=3",
+            "min.insync.replicas=2",
             "local.retention.ms=-2 sensitive=false synonyms={DEFAULT_CONFIG:log.local.retention.ms=-2}",
         ),
         (
@@ -45,7 +45,4 @@ async fn long_kafka_configs_alters_and_describes_topics_brokers_and_groups() {
         &["timeout.ms=50000"],
     )
     .await;
-    let status = cluster.imprint_ok(&["cluster", "status"]);
-    let status = String::from_utf8_lossy(&status);
-    assert!(status.contains("topic t: min.insync.replicas"), "{status}");
 }

@@ -127,7 +127,7 @@ async fn compacted_offsets_are_not_due_before_the_message_after_them() {
     let member = queue_with(&cluster, "--delay 1h");
     ok(
         &cluster,
-        &format!("topic alter {NAME} --set cleanup_policy=compact"),
+        &format!("topic alter {NAME} --set cleanup_policy=compact --yes"),
     );
     let producer = cluster
         .client()
@@ -242,9 +242,14 @@ async fn retention_is_warned_of_and_counted_without_a_worker() {
         &cluster,
         &format!("group reset {NAME} {NAME} --to start -y"),
     );
-    let set = |setting: &str| ok(&cluster, &format!("topic alter {NAME} --set {setting}"));
+    let set = |setting: &str| {
+        ok(
+            &cluster,
+            &format!("topic alter {NAME} --set {setting} --yes"),
+        )
+    };
     let describe = &format!("group describe {NAME}");
-    set("retention_bytes=1000");
+    set("retention_bytes=1000B");
     says(
         &cluster,
         describe,
@@ -257,7 +262,7 @@ async fn retention_is_warned_of_and_counted_without_a_worker() {
     // Only a change of the setting runs a check, so the messages stay beyond this time.
     set(&format!("retention_ms={}s", began.elapsed().as_secs() + 8));
     wait_says(&cluster, describe, "close to the topic's retention_ms").await;
-    set("retention_ms=1");
+    set("retention_ms=1ms");
     delays::wait_metric(&cluster, "trimmed_total", 100).await;
     assert!(!ok(&cluster, "cluster health").contains(NAME));
 }

@@ -51,7 +51,7 @@ async fn failing_back_as_the_page_says_loses_and_doubles_nothing() {
         &[
             "topic add-partitions shop.orders --total 3",
             "topic create late both",
-            "topic alter brief --set retention_ms=1",
+            "topic alter brief --set retention_ms=1ms --yes",
             "topic delete again --yes",
             "topic create again",
         ],
@@ -64,7 +64,7 @@ async fn failing_back_as_the_page_says_loses_and_doubles_nothing() {
     produce(&main, "again", "second\nthird");
     produce(&main, "table -k kept", "1\n2");
     produce(&main, "table -k changed", "stale");
-    ok(&main, "topic add-partitions grown --total 2");
+    ok(&main, "topic add-partitions grown --total 2 --move-keys");
     produce(&main, "grown -k changed -p 1", "stale");
     produce_with_new_schema(&main, "typed", "lagging");
     let records = |cluster: &Cluster| ok(cluster, r"consume shop.orders -e -f %s/%p/%k/%h/%P\n");
@@ -233,7 +233,7 @@ async fn failing_back_between_sites_with_logins_outlasts_kills_and_names_what_is
         &[
             "consume apart -g billing -n 1",
             "acl deny intern read --topic apart --topic t-cut",
-            "topic alter apart --set retention_ms=1",
+            "topic alter apart --set retention_ms=1ms --yes",
             "topic trim t-cut --before 1 --yes",
         ],
     );

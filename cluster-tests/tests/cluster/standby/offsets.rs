@@ -65,7 +65,7 @@ async fn standby_with_inputs(main: &Cluster) -> Cluster {
     for topic in INPUTS {
         ok(
             &standby,
-            &format!("topic alter {topic} --set retention_ms=1"),
+            &format!("topic alter {topic} --set retention_ms=1ms --yes"),
         );
     }
     standby

@@ -60,7 +60,10 @@ async fn a_protected_mirror_refuses_trims_skips_and_shorter_retention() {
     );
 
     for topic in topics {
-        ok(&standby, &format!("topic alter {topic} --unset protected"));
+        ok(
+            &standby,
+            &format!("topic alter {topic} --unset protected --yes"),
+        );
     }
     all_ok(
         &standby,
@@ -86,7 +89,7 @@ async fn mirrors_and_backups_keep_the_protection_and_retention_goes_on() {
         &main,
         &[
             "topic create kept cleared --set protected=true",
-            "topic create brief --set protected=true --set retention_ms=100",
+            "topic create brief --set protected=true --set retention_ms=100ms",
         ],
     );
     for topic in ["kept", "brief"] {

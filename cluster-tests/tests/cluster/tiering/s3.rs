@@ -248,7 +248,7 @@ async fn empty_the_bucket(cluster: &Cluster, s3: &Seaweed, end: u64) {
     assert!(!is_empty().await);
     run(
         cluster,
-        &format!("topic alter {TOPIC} --set retention_ms=1s"),
+        &format!("topic alter {TOPIC} --set retention_ms=1s --yes"),
     );
     eventually!("retention leaves no object", is_empty().await).await;
     run(

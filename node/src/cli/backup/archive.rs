@@ -16,6 +16,7 @@ use crate::cli::{context::Context, exit::CliError, output};
 use imprint_client::v1;
 use imprint_node_state::{
     access::{bindings::Binding, users::Users},
+    controller::settings::spelled,
     support::suggest::suggest,
 };
 use imprint_proto::envelope;
@@ -137,9 +138,10 @@ impl Archive {
             output::say(&format!(
                 "warning: topic {new_name} has no retention_ms, which would delete records at once; once they are read, run \
                  `{}`",
-                suggest("topic alter")
-                    .arg(new_name)
-                    .flag("--set", format!("retention_ms={value}"))
+                suggest("topic alter").arg(new_name).flag(
+                    "--set",
+                    format!("retention_ms={}", spelled("retention_ms", &value))
+                )
             ));
         }
         manifest.topics[0]

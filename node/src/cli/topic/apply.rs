@@ -1,16 +1,17 @@
-//! `imprint topic apply`: makes topics match a file, as far as that deletes no record, moves no replica and breaks no key's order.
+//! `imprint topic apply`: makes topics match a file, as far as that moves no replica. Deleting records or moving keys needs consent.
 
 use super::config_value;
+use crate::cli::confirm::can_ask;
 use crate::cli::context::Context;
 use crate::cli::exit::{CliError, ExitStatus, file_error, several};
 use crate::cli::output;
 use clap::Args;
 use imprint_client::{Code, NewTopic, v1};
-use imprint_node_state::controller::deleting::suspect_retention;
 use imprint_node_state::controller::protection::is_protected;
 use imprint_node_state::controller::redundancy;
 use imprint_node_state::controller::settings::{
-    self, CLEANUP_POLICY, COMPACTION, MAX_BATCH_BYTES, PROTECTED, Refusal, Settings,
+    self, CLEANUP_POLICY, COMPACTION, MAX_BATCH_BYTES, PROTECTED, Refusal, Settings, spelled,
+    with_units,
 };
 use imprint_node_state::support::suggest::suggest;
 use imprint_node_state::support::{btree, text_file};
@@ -33,6 +34,9 @@ pub struct ApplyArgs {
     /// Also add partitions where that breaks compaction or a queue's key order, since keys then map to other partitions
     #[arg(long)]
     move_keys: bool,
+    /// Also change settings where that deletes stored messages, without asking
+    #[arg(long, short = 'y')]
+    yes: bool,
 }
 
 /// An item of the file, with the fields of Strimzi's topics.
@@ -92,11 +96,14 @@ impl Wanted {
             .0
             .into_iter()
             .map(|(name, value)| config_value::setting(name, &value, max_batch_bytes));
+        let config: Settings = config.collect();
+        let settings = settings::canonical("config", &config)?;
+        settings::check_units("config", &config)?;
         Ok(Self {
             name: written.name,
             partitions: written.partitions,
             replication: written.replicas.filter(|replicas| *replicas > 0),
-            settings: settings::canonical("config", &config.collect())?,
+            settings,
         })
     }
 }
@@ -214,7 +221,10 @@ async fn apply(
     done.warnings = warnings;
     for step in steps {
         let objection = match &step {
-            Step::Set(set) => objection_to_settings(context, wanted, set).await?,
+            Step::Set(set) if !args.yes => {
+                let asks = can_ask() && !args.dry_run;
+                objection_to_settings(context, wanted, set, asks).await?
+            }
             Step::Grow(total) if !args.move_keys => {
                 match objection_to_growth(context, wanted, *total).await? {
                     None => objection_to_growth_first(context, wanted, found).await?,
@@ -228,9 +238,14 @@ async fn apply(
             continue;
         }
         let change = describe(&step);
-        done.warnings
-            .extend(take(context, wanted, step, args.dry_run).await?);
-        done.changes.push(change);
+        match take(context, wanted, step, args).await {
+            Ok(warnings) => {
+                done.warnings.extend(warnings);
+                done.changes.push(change);
+            }
+            Err(CliError::Declined) => withheld.push(format!("{change}, which you declined")),
+            Err(error) => return Err(error),
+        }
     }
     match withheld.is_empty() {
         true => Ok(()),
@@ -306,11 +321,12 @@ async fn objection_to_growth(
             suggest("topic add-partitions")
                 .arg(&wanted.name)
                 .flag("--total", total)
+                .switch("--move-keys")
         )
     }))
 }
 
-/// Growth cannot be undone, so it does not go ahead of a change to compaction that is withheld.
+/// Growth cannot be undone, so it does not go ahead of a change that begins to compact stored messages.
 async fn objection_to_growth_first(
     context: &Context,
     wanted: &Wanted,
@@ -326,7 +342,7 @@ async fn objection_to_growth_first(
     let Some(set) = sets.find(begins_compaction) else {
         return Ok(None);
     };
-    Ok(objection_to_settings(context, wanted, &set).await?.map(|_| {
+    Ok(objection_to_settings(context, wanted, &set, false).await?.map(|_| {
         format!(
             "{} is to be compacted, and added partitions move its keys, so compaction would keep their old values: list its present \
              partitions, or pass --move-keys",
@@ -335,22 +351,28 @@ async fn objection_to_growth_first(
     }))
 }
 
-/// The same for whether the settings could delete records.
+/// The same for whether the settings delete stored records. That is no objection if the step `asks` about it.
 async fn objection_to_settings(
     context: &Context,
     wanted: &Wanted,
     set: &Settings,
+    asks: bool,
 ) -> Result<Option<String>, CliError> {
     let name = &wanted.name;
-    let (admin, given) = (context.admin(), set.clone().into_iter().collect());
-    let deletes = match admin.preview_topic_update(name, given, Vec::new()).await {
+    let (admin, given) = (context.admin(), with_units(set));
+    let preview = match admin.preview_topic_update(name, given, Vec::new()).await {
         Err(error) if error.code() == Code::Unimplemented => {
             let server = error.server();
             return Ok(Some(format!(
                 "{server} is too old to tell whether the settings of {name} could delete records: upgrade it first"
             )));
         }
-        preview => preview?.deletes,
+        preview => preview?,
+    };
+    // An older server neither tells whether they are stored, nor refuses the step.
+    let objects = match preview.deletes_stored {
+        Some(deletes_stored) => deletes_stored && !asks,
+        None => !preview.deletes.is_empty(),
     };
     let alter = suggest("topic alter").arg(name);
     let unprotect = match is_protected(&wanted.settings) {
@@ -358,12 +380,12 @@ async fn objection_to_settings(
         false => String::new(),
     };
     let alter = set.iter().fold(alter, |alter, (name, value)| {
-        alter.flag("--set", format!("{name}={value}"))
+        alter.flag("--set", format!("{name}={}", spelled(name, value)))
     });
-    Ok((!deletes.is_empty()).then(|| {
+    Ok(objects.then(|| {
         format!(
-            "the settings of {name} could delete {}: list the former values, or run `{unprotect}{alter}`",
-            deletes.join(", and ")
+            "the settings of {name} could delete {}: list the former values, pass --yes, or run `{unprotect}{alter}`",
+            preview.deletes.join(", and ")
         )
     }))
 }
@@ -386,16 +408,16 @@ async fn take(
     context: &Context,
     wanted: &Wanted,
     step: Step,
-    dry_run: bool,
+    args: &ApplyArgs,
 ) -> Result<Vec<String>, CliError> {
-    let (admin, name) = (context.admin(), &wanted.name);
+    let (admin, name, dry_run) = (context.admin(), &wanted.name, args.dry_run);
     Ok(match step {
         Step::Create => {
             let new = NewTopic {
                 name: name.clone(),
                 partitions: wanted.partitions.unwrap_or(1),
                 replication: wanted.replication.unwrap_or(0),
-                settings: wanted.settings.clone().into_iter().collect(),
+                settings: with_units(&wanted.settings),
             };
             let created = match dry_run {
                 true => super::create_with_transactions(new, |new| admin.preview_topic(new)).await,
@@ -411,8 +433,7 @@ async fn take(
                     let server = error.server();
                     let unchecked =
                         format!("{server} is too old to tell whether {name} can be created");
-                    let suspect = suspect_retention(name, &wanted.settings);
-                    return Ok(suspect.into_iter().chain([unchecked]).collect());
+                    return Ok(vec![unchecked]);
                 }
                 created => created?,
             };
@@ -422,13 +443,16 @@ async fn take(
             warnings
         }
         Step::Set(set) => {
-            let (set, unset) = (set.into_iter().collect(), Vec::new());
+            let (set, unset) = (with_units(&set), Vec::new());
             let changed = match dry_run {
-                true => admin.preview_topic_update(name, set, unset).await,
-                false => admin.update_topic_with_warnings(name, set, unset).await,
+                true => admin.preview_topic_update(name, set, unset).await?,
+                false => super::update(context, name, set, unset, args.yes).await?,
             };
-            changed?.warnings
+            changed.warnings
         }
-        Step::Grow(total) => admin.add_partitions(name, total, dry_run).await?.warnings,
+        Step::Grow(total) => {
+            let grown = super::partitions::grow(context, name, total, dry_run, args.move_keys);
+            grown.await?.warnings
+        }
     })
 }

@@ -18,10 +18,13 @@ use clap::{ArgGroup, Args, Subcommand};
 use imprint_client::{ClientError, Code, NewTopic, v1};
 use imprint_node_state::controller::redundancy;
 use imprint_node_state::controller::settings::{self, ROWS, TRANSACTIONS};
-use imprint_node_state::{failure::Reason, retention::format};
+use imprint_node_state::{
+    failure::{Reason, Subreason},
+    retention::format,
+};
 use imprint_proto::limits::MAX_PARTITIONS_PER_TOPIC;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 /// What to do with topics.
 #[derive(Debug, Subcommand)]
@@ -37,7 +40,7 @@ pub enum TopicCommand {
     },
     /// Change settings of a topic; `imprint topic options` lists them
     Alter(AlterArgs),
-    /// Create, grow and configure the topics of a file; fails for what it leaves undone, such as a change that could delete records
+    /// Create, grow and configure the topics of a file; fails for what it leaves undone, such as a change of the replicas
     Apply(apply::ApplyArgs),
     /// Add partitions to a topic; keys then map to other partitions
     AddPartitions(partitions::AddPartitionsArgs),
@@ -95,6 +98,9 @@ pub struct AlterArgs {
     /// Show the settings and what they would delete, and change nothing
     #[arg(long)]
     dry_run: bool,
+    /// Skip the confirmation of a change that deletes stored messages
+    #[arg(long, short = 'y')]
+    yes: bool,
 }
 
 /// `imprint topic delete`.
@@ -275,24 +281,18 @@ async fn list(context: &Context) -> Result<(), CliError> {
 async fn alter(context: &Context, args: AlterArgs) -> Result<(), CliError> {
     let (admin, set) = (context.admin(), args.set.into_iter().collect());
     let reply = match args.dry_run {
-        true => {
-            admin
-                .preview_topic_update(&args.name, set, args.unset)
-                .await
-        }
-        false => {
-            admin
-                .update_topic_with_warnings(&args.name, set, args.unset)
-                .await
-        }
+        true => admin
+            .preview_topic_update(&args.name, set, args.unset)
+            .await
+            .map_err(|error| match error.code() {
+                Code::Unimplemented => CliError::Unusable(format!(
+                    "{} is too old for --dry-run; nothing was changed",
+                    error.server()
+                )),
+                _ => error.into(),
+            })?,
+        false => update(context, &args.name, set, args.unset, args.yes).await?,
     };
-    let reply = reply.map_err(|error| match error.code() {
-        Code::Unimplemented if args.dry_run => CliError::Unusable(format!(
-            "{} is too old for --dry-run; nothing was changed",
-            error.server()
-        )),
-        _ => error.into(),
-    })?;
     warn(&reply.warnings);
     let topic = reply.topic.unwrap_or_default();
     let mut value = topic_value(&topic);
@@ -310,6 +310,30 @@ async fn alter(context: &Context, args: AlterArgs) -> Result<(), CliError> {
             options::in_force(&topic).render()
         )
     })
+}
+
+/// Changes settings, and asks first if the cluster says that this deletes stored messages.
+async fn update(
+    context: &Context,
+    name: &str,
+    set: HashMap<String, String>,
+    unset: Vec<String>,
+    yes: bool,
+) -> Result<v1::UpdateTopicResponse, CliError> {
+    let admin = context.admin();
+    if !yes {
+        let careful = admin.update_topic_with_warnings(name, set.clone(), unset.clone());
+        match careful.await {
+            Err(error) if error.reason() == Some(Subreason::ConfirmationRequired.name()) => {}
+            reply => return Ok(reply?),
+        }
+        let preview = admin.preview_topic_update(name, set.clone(), unset.clone());
+        let deletes = preview.await?.deletes.join(", and ");
+        let question = format!("In topic {name}, this deletes {deletes}. Change its settings?");
+        context.confirm(&question, false)?;
+    }
+    let accepted = admin.update_topic_accepting_deletion(name, set, unset);
+    Ok(accepted.await?)
 }
 
 async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), CliError> {

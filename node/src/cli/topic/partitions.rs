@@ -5,6 +5,7 @@ use crate::cli::exit::CliError;
 use crate::cli::output::{self, Table};
 use crate::cli::units;
 use clap::Args;
+use imprint_client::{ClientError, v1};
 use imprint_proto::limits::MAX_PARTITIONS_PER_TOPIC;
 use serde_json::json;
 
@@ -18,6 +19,9 @@ pub struct AddPartitionsArgs {
     /// Show the result without changing anything
     #[arg(long)]
     dry_run: bool,
+    /// Also add partitions where that breaks compaction or a queue's key order, since keys then map to other partitions
+    #[arg(long)]
+    move_keys: bool,
 }
 
 pub async fn run(context: &Context, args: AddPartitionsArgs) -> Result<(), CliError> {
@@ -25,11 +29,9 @@ pub async fn run(context: &Context, args: AddPartitionsArgs) -> Result<(), CliEr
         name,
         total,
         dry_run,
+        move_keys,
     } = args;
-    let reply = context
-        .admin()
-        .add_partitions(&name, total, dry_run)
-        .await?;
+    let reply = grow(context, &name, total, dry_run, move_keys).await?;
     let warnings = reply.warnings;
     super::warn(&warnings);
     let (before, partitions) = (
@@ -51,4 +53,18 @@ pub async fn run(context: &Context, args: AddPartitionsArgs) -> Result<(), CliEr
             table.render()
         )
     })
+}
+
+pub(super) async fn grow(
+    context: &Context,
+    name: &str,
+    total: u32,
+    dry_run: bool,
+    move_keys: bool,
+) -> Result<v1::AddPartitionsResponse, ClientError> {
+    let admin = context.admin();
+    match move_keys && !dry_run {
+        true => admin.add_partitions_moving_keys(name, total).await,
+        false => admin.add_partitions(name, total, dry_run).await,
+    }
 }

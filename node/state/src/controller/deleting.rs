@@ -1,4 +1,4 @@
-//! The one list of the changes of settings that can delete records. Protection, warnings, `topic apply` and mirrors follow it.
+//! The one list of the changes of settings that can delete records. Protection, confirmations, `topic apply` and mirrors follow it.
 //!
 //! The controller's replicas evaluate some rules when they apply a command. Those rules and [`Waits`] must never change, or a
 //! replay would give another state. The node that proposes a change enforces the others.
@@ -12,13 +12,8 @@ use super::{
         SEGMENT_BYTES, SEGMENT_MS, Settings, TIERED, TopicSettings,
     },
 };
-use crate::support::units::format_duration;
 use Cause::{Age, Compaction, Size};
 use Waits::{Always, Never, WhenLower};
-use std::time::Duration;
-
-/// A shorter retention probably lacks its unit.
-const SUSPECT_BELOW: Duration = Duration::from_secs(60);
 
 #[rustfmt::skip]
 const RULES: &[Rule] = &[
@@ -148,23 +143,6 @@ pub(super) fn waits_in_mirror(name: &str, before: &Settings, after: &Settings) -
 
 fn rules_of(name: &str) -> impl Iterator<Item = &'static Rule> {
     RULES.iter().filter(move |rule| rule.row.name == name)
-}
-
-/// Whether a retention time is worth a warning even on an empty topic.
-pub fn is_suspect(retention: Duration) -> bool {
-    retention < SUSPECT_BELOW
-}
-
-/// The warning for a new topic whose retention time [`is_suspect`].
-pub fn suspect_retention(topic: &str, settings: &Settings) -> Option<String> {
-    let settings = TopicSettings::of(settings);
-    let age = Duration::from_millis(settings.retention_ms?);
-    (settings.cleanup_policy.deletes() && is_suspect(age)).then(|| {
-        format!(
-            "in topic {topic}, this deletes the messages that are older than {}",
-            format_duration(age)
-        )
-    })
 }
 
 /// A topic's settings before and after a change.

@@ -26,6 +26,7 @@ pub mod kafka_access;
 pub(crate) mod machine;
 pub mod maintenance;
 pub mod members;
+pub mod min_insync;
 pub mod mirrors;
 pub mod moves;
 pub mod mutation;

@@ -5,12 +5,12 @@
 //! Cancelling is a change of the target to the original nodes, so it is safe at any stage.
 
 use super::{
-    ControllerState, PartitionRecord, ReplicaRecord, mutation::Mutation, roster::MoveRecord,
-    state::take,
+    ControllerState, PartitionRecord, ReplicaRecord, TopicRecord, min_insync, mutation::Mutation,
+    protection, roster::MoveRecord, state::take,
 };
 use crate::{
     failure::{Failure, Subreason},
-    version::MEMBERSHIP,
+    version::{MEMBERSHIP, TOPIC_SAFEGUARDS},
 };
 use bytes::Bytes;
 use imprint_proto::{envelope, ids::NodeId};
@@ -59,6 +59,9 @@ impl Mutation for StartMoves {
             .at_revision
             .is_none_or(|at| at == state.sections.moves.revision)
         {
+            if state.versions.is_on(TOPIC_SAFEGUARDS) {
+                state.check_sizes(&self.targets)?;
+            }
             state.set_targets(&self.targets)?;
             state.follow_replication(self.factor_of);
         }
@@ -128,6 +131,43 @@ impl ControllerState {
         self.edit_partitions(&ids, &|state, partition| {
             state.set_target(partition, &targets[&partition.partition_id])
         });
+        Ok(())
+    }
+
+    /// How many replicas a partition has at least, whether its move finishes or is cancelled.
+    pub(super) fn sure_replicas(&self, partition: &PartitionRecord) -> usize {
+        let origin = self.origin_nodes(partition).len();
+        origin.min(self.target_nodes(partition).len())
+    }
+
+    /// Refuses to take replicas from a partition whose topic is protected, or needs them for its `min.insync.replicas`.
+    #[doc(hidden)]
+    pub fn check_size(
+        &self,
+        topic: &TopicRecord,
+        partition: &PartitionRecord,
+        size: usize,
+    ) -> Result<(), Failure> {
+        let has = self.sure_replicas(partition);
+        if size >= has {
+            return Ok(());
+        }
+        let what = format!("lowering its replication from {has} to {size}");
+        protection::check(topic, &what).map_err(protection::failure)?;
+        min_insync::check("replication", &topic.settings, size).map_err(|refusal| {
+            let problem = format!("in topic {:?}, {}", topic.name, refusal.problem);
+            Failure::invalid(&refusal.field, problem)
+        })
+    }
+
+    /// [`Self::check_size`] for each target.
+    #[doc(hidden)]
+    pub fn check_sizes(&self, targets: &Targets) -> Result<(), Failure> {
+        for (topic, partition) in self.partitions() {
+            if let Some(nodes) = targets.get(&partition.partition_id) {
+                self.check_size(topic, partition, nodes.len())?;
+            }
+        }
         Ok(())
     }
 
@@ -246,7 +286,7 @@ impl ControllerState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::{Command, ControllerMachine, tests::with_topic};
+    use crate::controller::{Command, ControllerMachine, MoveVersion, tests::with_topic};
 
     /// Three nodes, and partition 1 on node 1.
     fn state() -> ControllerState {
@@ -293,6 +333,30 @@ mod tests {
         );
         assert!(state.was_moved_away(after, before.replicas[0].replica_id));
         assert!(!old.was_moved_away(before, after.replicas[0].replica_id));
+    }
+
+    #[test]
+    fn a_protected_topic_loses_no_replica_once_the_feature_is_on_but_its_growth_can_be_cancelled() {
+        let mut state = with_topic(1, 2);
+        let topic = Arc::make_mut(state.topics.get_mut("t").expect("it is there"));
+        topic.settings.insert("protected".into(), "true".into());
+        let origin = state.origin_nodes(&state.topics["t"].partitions[0]);
+        let to = |nodes: &[u64]| StartMoves {
+            targets: Targets::from([(1, nodes.to_vec())]),
+            ..StartMoves::default()
+        };
+        let replayed = to(&origin[..1]).apply(&mut state.clone());
+        replayed.expect("the log of an earlier release may hold it");
+
+        state.apply(Command::ActivateVersion(MoveVersion {
+            from: state.versions.active(),
+            to: state.versions.active() + 1,
+            features: vec![TOPIC_SAFEGUARDS.to_owned()],
+        }));
+        let refused = to(&origin[..1]).apply(&mut state).expect_err("protected");
+        assert_eq!(refused.subreason(), Some(Subreason::TopicProtected));
+        to(&[1, 2, 3]).apply(&mut state).expect("it grows");
+        to(&origin).apply(&mut state).expect("that is cancelled");
     }
 
     #[test]

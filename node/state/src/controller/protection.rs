@@ -1,7 +1,7 @@
 //! Protected topics, which refuse whatever would delete their records, except their own retention and compaction.
 //!
 //! Deletions and most [deleting changes](super::deleting) are refused when they are applied. A partition's leader refuses trims,
-//! and the node that proposes a change refuses the remaining ones.
+//! and the node that proposes a change refuses the remaining ones. [`super::moves`] refuses to lower the replication.
 
 use super::{
     ControllerState, TopicRecord, UpdateTopic,

@@ -3,10 +3,7 @@
 //! In Kafka two replicas survive the loss of a broker, and MirrorMaker creates them by default. A Raft majority of two is both of them,
 //! so here they are less available than one replica.
 
-use super::{
-    ControllerState, TopicRecord,
-    configs::{MIN_INSYNC_REPLICAS, UNCLEAN_ELECTION},
-};
+use super::{ControllerState, TopicRecord, configs::UNCLEAN_ELECTION, min_insync};
 use crate::support::{list::abridged, suggest::suggest};
 
 /// Topics that one list names.
@@ -32,8 +29,8 @@ pub fn warnings<'a>(
     listed.extend(reduced);
     listed.extend(unenforced(
         &topics,
-        waits_for_more_than_a_majority,
-        "min.insync.replicas is above a majority of the replicas, which is all that a write waits for",
+        |topic| min_insync::check("", &topic.settings, topic.replication as usize).is_err(),
+        "min.insync.replicas is above a majority of the replicas, which is all that a write waits for: lower it, or add replicas",
     ));
     listed.extend(unenforced(
         &topics,
@@ -59,14 +56,6 @@ fn reduced_by_recovery(state: &ControllerState, topics: &[&TopicRecord]) -> Opti
         first.name,
         state.fewest_replicas(first)
     ))
-}
-
-/// As in Kafka, a minimum above the replication factor means all replicas.
-fn waits_for_more_than_a_majority(topic: &TopicRecord) -> bool {
-    let least = MIN_INSYNC_REPLICAS
-        .stored(&topic.settings)
-        .and_then(|least| least.parse().ok());
-    least.is_some_and(|least: u32| least.min(topic.replication) > topic.replication / 2 + 1)
 }
 
 /// One warning for all the topics that have a config which is accepted but not enforced.

@@ -10,9 +10,11 @@
 //! The settings that decide where segments end are always written out in a topic's record
 //! ([`write_out_roll`]): a node's own default must not, since all replicas have to cut alike.
 
+mod bare;
 mod row;
 mod table;
 
+pub use bare::{check_units, spelled, with_units};
 pub(crate) use row::LocalLimit;
 pub use row::{Kind, Row};
 pub use table::*;
@@ -116,6 +118,12 @@ fn config(name: &str) -> Option<&'static Definition> {
         .filter(|config| Some(config.name) != PROTECTED.kafka)
 }
 
+/// As [`config`], and also by Kafka's own name if the config is no setting.
+fn given_config(name: &str) -> Option<&'static Definition> {
+    let by_kafkas_name = || Definition::find(configs::TOPIC, name).filter(|it| it.row.is_none());
+    config(name).or_else(by_kafkas_name)
+}
+
 /// The settings that a backup holds. A list of throttled replicas names this cluster's nodes, and may be too long for a restore.
 pub fn for_backup(settings: &Settings) -> impl Iterator<Item = (String, String)> {
     let lists_replicas = |config: &Definition| matches!(config.values, configs::Values::Replicas);
@@ -195,12 +203,14 @@ pub fn canonical(field: &str, settings: &Settings) -> Result<Settings, Refusal> 
     let mut canonical = BTreeMap::new();
     for (name, value) in settings {
         let field = format!("{field}.{name}");
-        let (name, value) = match config(name) {
-            Some(config) => (name.as_str(), config.check(value)),
-            None => known(&field, name).map(|row| (row.name, row.kind.canonical(value)))?,
+        let (name, value) = match given_config(name) {
+            Some(config) => (config.key(), config.check(value)),
+            None => {
+                known(&field, name).map(|row| (row.name.to_owned(), row.kind.canonical(value)))?
+            }
         };
         let value = value.map_err(|problem| refuse(&field, problem))?;
-        if canonical.insert(name.to_owned(), value).is_some() {
+        if canonical.insert(name.clone(), value).is_some() {
             return Err(refuse(field, format!("{name} is set twice")));
         }
     }
@@ -237,8 +247,8 @@ impl Change {
             return Err(refuse("set", "nothing is set or unset"));
         }
         let set = canonical("set", set)?;
-        let names = unset.iter().map(|name| match config(name) {
-            Some(_) => Ok(name.clone()),
+        let names = unset.iter().map(|name| match given_config(name) {
+            Some(config) => Ok(config.key()),
             None => Ok(known("unset", name)?.name.to_owned()),
         });
         let unset = names.collect::<Result<Vec<_>, Refusal>>()?;

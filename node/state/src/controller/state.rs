@@ -232,6 +232,13 @@ impl ControllerState {
         let change = change.follow_cleanup_policy(&topic.settings, available);
         let after = change.clone().apply(&topic.settings);
         let checked = protection::check_change(self, &topic, &change, &after);
+        let checked =
+            checked.and_then(
+                |()| match self.versions.is_on(crate::version::TOPIC_SAFEGUARDS) {
+                    true => self.check_min_insync(&topic, &after),
+                    false => Ok(()),
+                },
+            );
         if let Err(refusal) = checked.and_then(|()| self.admit_tiered("set", &after)) {
             return Answer::invalid(refusal);
         }

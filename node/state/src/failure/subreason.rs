@@ -100,7 +100,7 @@ subreasons! {
     RestoreInProgress = "RESTORE_IN_PROGRESS", Unavailable, NotReady;
     /// The call belongs to a restore that has not begun, has finished, or whose topic was deleted.
     NotRestoring = "NOT_RESTORING", FailedPrecondition, InvalidArgument;
-    /// The topic has the setting `protected=true`, and the call could delete records. Nothing was changed.
+    /// The topic has the setting `protected=true`, and the call could delete records or replicas. Nothing was changed.
     TopicProtected = "TOPIC_PROTECTED", FailedPrecondition, InvalidArgument;
     /// The call would lose, skip or reorder data, and the request does not accept that. The message says what, and names the flag. Nothing was changed.
     ConfirmationRequired = "CONFIRMATION_REQUIRED", FailedPrecondition, InvalidArgument;

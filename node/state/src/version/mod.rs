@@ -159,7 +159,7 @@ pub const LASTING_OFFSETS: &str = "lasting-offsets";
 pub const TOPIC_PARTITIONER: &str = "topic-partitioner";
 /// A topic records that it took the default replication factor.
 pub const DEFAULT_REPLICATION: &str = "default-replication";
-/// `min.insync.replicas` is enforced, and a protected topic keeps its replicas.
+/// The controller refuses a `min.insync.replicas` above a majority, and fewer replicas for a protected topic.
 pub const TOPIC_SAFEGUARDS: &str = "topic-safeguards";
 /// A link follows what its data needs, and a failover puts back the groups that read on here.
 pub const LINK_DEFAULTS: &str = "link-defaults";
@@ -482,7 +482,7 @@ pub const FEATURES: &[Feature] = &[
         name: TOPIC_SAFEGUARDS,
         since: 9,
         always: true,
-        about: "min.insync.replicas is enforced, and a protected topic keeps its replicas",
+        about: "min.insync.replicas above a majority is refused, and a protected topic keeps its replicas",
     },
     Feature {
         name: LINK_DEFAULTS,

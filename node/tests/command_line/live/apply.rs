@@ -13,7 +13,7 @@ fn state(live: &Live) -> (usize, Value) {
 }
 
 #[test]
-fn a_file_creates_grows_and_changes_topics_and_never_deletes() {
+fn a_file_creates_grows_and_changes_topics_and_does_not_delete_unasked() {
     let live = Live::start(1);
     let apply = |file: &str| live.pipe("topic apply -", file);
     let first = orders(
@@ -39,11 +39,12 @@ fn a_file_creates_grows_and_changes_topics_and_never_deletes() {
     );
     let kept = state(&live);
     assert_eq!((kept.0, &kept.1["retention_ms"]), (3, &json!("2592000000")));
+    live.pipe("produce orders", "a\n");
     for (file, says) in [
         (
-            orders(3, json!({ "retention.ms": 30, "segment.ms": 5000 })),
-            "list the former values, or run \
-             `imprint topic alter orders --set retention_ms=30 --set segment_ms=5000`",
+            orders(3, json!({ "retention.ms": "30ms", "segment.ms": 5000 })),
+            "list the former values, pass --yes, or run \
+             `imprint topic alter orders --set retention_ms=30ms --set segment_ms=5000`",
         ),
         (
             orders(3, json!({ "cleanup.policy": "compact" })),
@@ -77,11 +78,12 @@ fn a_file_creates_grows_and_changes_topics_and_never_deletes() {
 fn a_file_clears_the_protection_only_by_naming_it() {
     let live = Live::start(1);
     live.ok("topic create orders");
-    let risky = orders(1, json!({ "protected": true, "retention.ms": "1d" }));
+    live.pipe("produce orders", "a\n");
+    let risky = orders(1, json!({ "protected": true, "retention.ms": "1s" }));
     assert_reports(
         &live.run("topic apply -", &risky),
         1,
-        "--unset protected && imprint topic alter orders --set retention_ms=86400000",
+        "--unset protected && imprint topic alter orders --set retention_ms=1000ms",
     );
     let both = orders(1, json!({ "protected": false, "retention.ms": "1d" }));
     assert_reports(&live.run("topic apply -", &both), 1, "protected=true");
@@ -133,18 +135,24 @@ fn a_mistake_in_a_file_changes_nothing() {
 #[test]
 fn growth_that_moves_keys_is_named_and_needs_a_flag() {
     let live = Live::start(1);
-    live.ok("topic create table empty --set cleanup.policy=compact");
+    live.ok("topic create table empty keyless late --set cleanup.policy=compact");
     live.ok("topic create begun awaited plain");
     live.ok("group configure billing --order key");
     live.ok("group configure later --order key --topics awaited");
     for topic in ["table", "begun", "awaited", "plain"] {
         live.pipe(&format!("produce {topic} -K :"), "k:1\nk:2\n");
     }
+    let long = format!("{:1000}\n", 0).repeat(3000);
+    for topic in ["keyless", "late"] {
+        live.pipe(&format!("produce {topic}"), &long);
+    }
+    live.pipe("produce late -K :", "k:1\n");
     live.ok("consume begun --queue billing -n 1");
     live.ok("consume plain --queue unordered -n 1");
     let grown = |topic| json!([{ "name": topic, "partitions": 2 }]).to_string();
     for (topic, says) in [
         ("table", "compaction then keeps their old values"),
+        ("late", "compaction then keeps their old values"),
         ("begun", "in queue \"billing\""),
         ("awaited", "in queue \"later\""),
     ] {
@@ -156,18 +164,21 @@ fn growth_that_moves_keys_is_named_and_needs_a_flag() {
         assert_eq!(forced["changes"], json!(["grew to 2 partitions"]));
         assert!(forced["warnings"][0].as_str().unwrap().contains(says));
         let add = format!("topic add-partitions {topic} --total 3");
-        assert_reports(&live.run(&add, ""), 0, says);
-        let added = live.json(&format!("topic add-partitions {topic} --total 4"));
+        assert_reports(&live.run(&format!("{add} --dry-run"), ""), 0, says);
+        let refused = live.run(&add, "");
+        assert_reports(&refused, 1, says);
+        assert_reports(&refused, 1, &format!("`imprint {add} --move-keys`"));
+        let added = live.json(&format!("{add} --move-keys"));
+        assert_eq!(added["added"][0]["partition"], 2);
         assert!(added["warnings"][0].as_str().unwrap().contains(says));
     }
     let both =
         json!([{ "name": "plain", "partitions": 2, "config": { "cleanup.policy": "compact" } }]);
-    assert_reports(
-        &live.run("topic apply -", &both.to_string()),
-        1,
-        "plain is to be compacted",
-    );
-    for topic in ["empty", "plain"] {
+    for line in ["topic apply -", "topic apply - --yes --dry-run"] {
+        let output = live.run(line, &both.to_string());
+        assert_reports(&output, 1, "plain is to be compacted");
+    }
+    for topic in ["empty", "keyless", "plain"] {
         let output = live.run("topic apply -", &grown(topic));
         assert_eq!((status(&output), stderr(&output)), (0, String::new()));
     }
@@ -184,9 +195,19 @@ fn a_dry_run_answers_as_the_real_run() {
             "is not set up",
         ),
         (
-            json!({ "name": "a", "replicas": 3, "config": { "retention.ms": 7 } }),
+            json!({ "name": "a", "config": { "retention.ms": 7 } }),
+            2,
+            "write 7ms",
+        ),
+        (
+            json!({ "name": "a", "config": { "min.insync.replicas": 3 } }),
+            2,
+            "cannot be honoured",
+        ),
+        (
+            json!({ "name": "a", "replicas": 3, "config": { "retention.ms": "7ms" } }),
             0,
-            "older than 7ms",
+            "",
         ),
         (
             json!({ "name": "a", "replicas": 2 }),

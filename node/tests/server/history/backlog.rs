@@ -20,9 +20,7 @@ async fn the_first_pass_covers_more_segments_than_one_step_adopts() {
         // The files are merged, so the pass takes two steps instead of one for each.
         ("segment_bytes", "16777216"),
     ];
-    let settings = settings.map(|(k, v)| (k.into(), v.into())).into();
-    let admin = cluster.client.admin();
-    admin.update_topic("t", settings, Vec::new()).await.unwrap();
+    cluster.alter(&settings).await;
 
     let journal = cluster.journal(1).await;
     let (clean_end, _) = eventually!(

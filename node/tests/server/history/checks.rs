@@ -25,9 +25,7 @@ impl Cluster {
         cluster.write_transactions(0).await;
         let leader = cluster.partition().await.leader_node;
         let sealed_end = cluster.journal(leader).await.active_segment().unwrap();
-        let set = [("cleanup_policy".into(), "compact".into())].into();
-        let admin = cluster.client.admin();
-        admin.update_topic("t", set, Vec::new()).await.unwrap();
+        cluster.alter(&[("cleanup_policy", "compact")]).await;
         let mut files = Vec::new();
         for node in NODES {
             cluster.wait_adopted(node, sealed_end).await;

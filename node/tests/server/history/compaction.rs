@@ -13,10 +13,16 @@ impl Cluster {
     pub(super) async fn alter(&self, settings: &[(&str, &str)]) {
         let set = settings
             .iter()
-            .map(|&(k, v)| (k.into(), v.into()))
+            .map(|&(k, v)| {
+                (
+                    k.into(),
+                    imprint_node_state::controller::settings::spelled(k, v),
+                )
+            })
             .collect();
         let admin = self.client.admin();
-        admin.update_topic("t", set, Vec::new()).await.unwrap();
+        let updated = admin.update_topic_accepting_deletion("t", set, Vec::new());
+        updated.await.unwrap();
     }
 
     /// Writes one Kafka batch, and adds its records to `table`.

@@ -20,6 +20,7 @@ mod packed;
 mod policy;
 mod producers;
 mod protection;
+mod safeguards;
 pub mod share_fetch;
 mod sizes;
 mod slow_readers;

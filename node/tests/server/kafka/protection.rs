@@ -109,7 +109,7 @@ async fn no_protocol_deletes_a_record_of_a_protected_topic() {
         };
         let error = admin.trim_topic(trim).await.expect_err("it is protected");
         assert!(error.to_string().contains(REFUSAL), "{error}");
-        let set = json!({ "retention_ms": "7" });
+        let set = json!({ "retention_ms": "7ms" });
         let change = json!({ "name": "t", "set": set, "unset": [], "dry_run": dry_run });
         let (status, body) = post(&broker, "update-topic", change).await;
         assert!(

@@ -177,7 +177,7 @@ pub(crate) fn compacted_aborts() -> Plan {
 /// Compaction waits, so files are compressed and read with their aborted records.
 pub(crate) fn compressed_aborts() -> Plan {
     Plan {
-        topic_settings: &[("min_compaction_lag_ms", "3000")],
+        topic_settings: &[("min_compaction_lag_ms", "3s")],
         ..aborts_in_history([Role::TableReader; 2])
     }
 }

@@ -20,7 +20,7 @@ pub const RETENTION: Millis = 7 * 86_400_000;
 /// Without writes, everything is compacted within seconds.
 const COMPACTED: [(&str, &str); 3] = [
     ("cleanup_policy", "compact,delete"),
-    ("max_compaction_lag_ms", "1000"),
+    ("max_compaction_lag_ms", "1s"),
     ("transactions", "true"),
 ];
 
@@ -74,7 +74,7 @@ pub async fn create_topic(
         new.settings
             .extend(COMPACTED.map(|(key, value)| (key.into(), value.into())));
         new.settings
-            .insert("delete_retention_ms".into(), time.to_string());
+            .insert("delete_retention_ms".into(), format!("{time}ms"));
     }
     for &(key, value) in further_settings {
         new.settings.insert(key.into(), value.into());

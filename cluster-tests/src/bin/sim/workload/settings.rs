@@ -59,7 +59,12 @@ fn request(change: Change, number: usize) -> HashMap<String, String> {
         let tombstones = limits.tombstones.map(|ms| ms.to_string());
         set.extend(tombstones.map(|ms| ("delete_retention_ms", ms)));
     }
-    HashMap::from_iter(set.into_iter().map(|(name, value)| (name.into(), value)))
+    HashMap::from_iter(set.into_iter().map(|(name, value)| {
+        (
+            name.into(),
+            imprint_node_state::controller::settings::spelled(name, &value),
+        )
+    }))
 }
 
 impl<'a> Operator<'a> {
@@ -91,7 +96,8 @@ impl<'a> Operator<'a> {
         let (actor, topic, began) = (self.actor, self.topic, now());
         let number = self.in_model(|settings| settings.ask(change));
         let admin = self.clients[0].admin();
-        let update = admin.update_topic(topic, request(change, number), Vec::new());
+        let update =
+            admin.update_topic_accepting_deletion(topic, request(change, number), Vec::new());
         let answer = match timeout(patience, update).await {
             Ok(Ok(_)) => Answer::Done,
             Ok(Err(error)) => {

@@ -184,7 +184,7 @@ async fn small_batches_are_sized_compressed_and_retained_by_their_bytes_in_kafka
     // The limit then holds 1,000 batches, and a segment fewer than 200.
     ok(
         &cluster,
-        "topic alter small --set retention_bytes=80000 --set segment_bytes=64KiB",
+        "topic alter small --set retention_bytes=80000 --set segment_bytes=64KiB --yes",
     );
     super::steps(&source.here, "batches small 0 2500").await;
     eventually!(

@@ -1,12 +1,11 @@
 //! Commits a new topic, and checks that the nodes can take new partitions.
 
-use super::Admin;
+use super::{Admin, topics::invalid};
 use crate::{
     controller::{
         Answer, Command, ControllerState, DEFAULT_REPLICATION, TopicRecord, Verdict,
         assignment::{self, Assignments, CreateAssignedTopic},
-        deleting::suspect_retention,
-        redundancy,
+        min_insync, redundancy,
         settings::{MAX_NARROW_PARTITIONS, MAX_PARTITIONS_PER_TOPIC},
     },
     core::control::refusal,
@@ -32,6 +31,10 @@ impl Admin {
         }
         let count = create.partitions;
         if !self.node.controller().topics.contains_key(&create.name) {
+            let replicas = assignments
+                .first()
+                .map_or(create.replication as usize, Vec::len);
+            min_insync::check("settings", &create.settings, replicas).map_err(invalid)?;
             let wide = self.check_wide("partitions", count, count, create.replication, context);
             Box::pin(wide).await?;
         }
@@ -57,9 +60,6 @@ impl Admin {
         };
         if !dry_run && let Some(warning) = redundancy::warning(&topic.name, topic.replication) {
             tracing::warn!("{warning}");
-        }
-        if !dry_run && let Some(warning) = suspect_retention(&topic.name, &topic.settings) {
-            tracing::info!("{warning}");
         }
         Ok(Arc::new(topic))
     }

@@ -8,7 +8,7 @@ use crate::{
     access::{Resource, Right},
     controller::{
         ControllerState, TopicRecord, UpdateTopic,
-        deleting::{Cause, can_delete, is_suspect},
+        deleting::{Cause, can_delete},
         protection::is_protected,
         settings::{PROTECTED, Settings, TopicSettings},
     },
@@ -16,7 +16,7 @@ use crate::{
         lookup::{Found, all_partitions},
         query::ask_each,
     },
-    failure::Failure,
+    failure::{Failure, Subreason},
     forward::calls::Op,
     request::context::CallContext,
     retention::{Retention, format::size},
@@ -29,21 +29,24 @@ use imprint_proto::{
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout_at;
 
-/// The change does not wait longer for its amounts: it may be what frees a full disk.
+/// A change does not wait longer for its amounts: it may be what frees a full disk.
 const COUNTED_WITHIN: Duration = Duration::from_secs(3);
-/// Nor for this node to learn the topic's latest settings.
+/// Nor does an accepted one for this node to learn the topic's latest settings.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(1);
+/// Messages that expire this soon count as deleted by the change. It is the default time between retention's checks.
+const AT_ONCE: Duration = Duration::from_secs(30);
 
 /// Messages that the new settings delete and the old ones kept.
 pub(super) struct DeletingChange {
     /// Completes "this deletes".
     pub what: String,
-    is_worth_warning: bool,
+    /// Whether some of them are stored now, or may be.
+    pub affects_stored: bool,
 }
 
 impl DeletingChange {
     pub fn warning(&self, topic: &str) -> Option<String> {
-        self.is_worth_warning
+        self.affects_stored
             .then(|| format!("in topic {topic}, this deletes {}", self.what))
     }
 }
@@ -59,11 +62,13 @@ enum Limit {
     Trims,
 }
 
-/// Bytes for [`Limit::Bytes`], else messages.
 #[derive(Clone, Copy, Default)]
 struct Amount {
+    /// Messages, at most.
     deleted: u64,
     stored: u64,
+    /// Above a [`Limit::Bytes`].
+    excess_bytes: u64,
 }
 
 impl Limit {
@@ -108,10 +113,20 @@ impl Limit {
         }
     }
 
-    fn amount(self, Amount { deleted, stored }: Amount) -> String {
+    fn amount(
+        self,
+        Amount {
+            deleted,
+            stored,
+            excess_bytes,
+        }: Amount,
+    ) -> String {
         match self {
             Self::Age(_) => format!(", which is now up to {deleted} of them ({stored} are stored)"),
-            Self::Bytes(_) => format!(", which is now up to {} of {}", size(deleted), size(stored)),
+            Self::Bytes(_) => format!(
+                ", which is now up to {}, with up to {deleted} messages ({stored} are stored)",
+                size(excess_bytes)
+            ),
             Self::Trims => format!(", if any ({stored} are stored)"),
             Self::Compaction | Self::EarlierCompaction => {
                 format!(
@@ -127,6 +142,7 @@ impl Limit {
         for amount in amounts.iter().flatten() {
             sum.deleted += amount.deleted;
             sum.stored += amount.stored;
+            sum.excess_bytes += amount.excess_bytes;
             unknown -= 1;
         }
         let amount = match unknown {
@@ -139,31 +155,48 @@ impl Limit {
                 self.amount(sum)
             ),
         };
-        let is_suspect = matches!(self, Self::Age(age) if is_suspect(age));
         DeletingChange {
             what: self.messages() + &amount,
-            is_worth_warning: sum.deleted > 0 || unknown > 0 || is_suspect,
+            affects_stored: sum.deleted > 0 || unknown > 0,
         }
     }
 }
 
 impl Admin {
-    /// What a change that is about to be proposed would delete. That does not decide whether it is made.
+    /// What a change that is about to be proposed would delete. Refuses it if that includes stored messages, unless `is_accepted`.
     pub(super) async fn deletions_by(
         &self,
         update: &UpdateTopic,
+        is_accepted: bool,
         context: &CallContext,
-    ) -> Vec<DeletingChange> {
+    ) -> Result<Vec<DeletingChange>, Failure> {
         let mut names = update.set.keys().chain(&update.unset);
         if !names.any(|name| can_delete(name) || name == PROTECTED.name) {
-            return Vec::new();
+            return Ok(Vec::new());
         }
-        let brief = context.within(CAUGHT_UP_WITHIN.min(context.left() / 8));
-        _ = timeout_at(brief.deadline, self.router.catch_up_with_controller(&brief)).await;
-        match self.try_update(update.clone()) {
+        if is_accepted {
+            let brief = context.within(CAUGHT_UP_WITHIN.min(context.left() / 8));
+            _ = timeout_at(brief.deadline, self.router.catch_up_with_controller(&brief)).await;
+        } else {
+            // Against outdated settings, a lower limit can look like a higher one.
+            self.node.check_formed()?;
+            self.router.current_state(context).await?;
+        }
+        let deletions = match self.try_update(update.clone()) {
             Ok((before, after)) => self.deletions(&before, &after.settings, context).await,
-            Err(_) => Vec::new(),
+            Err(_) if is_accepted => Vec::new(),
+            Err(failure) => return Err(failure),
+        };
+        let stored = deletions.iter().filter(|one| one.affects_stored);
+        let stored = Vec::from_iter(stored.map(|one| one.what.as_str()));
+        if is_accepted || stored.is_empty() {
+            return Ok(deletions);
         }
+        Err(Subreason::ConfirmationRequired.failure(format!(
+            "in topic {}, this deletes {}. To accept that, pass --yes (accept_deletion in gRPC)",
+            update.name,
+            stored.join(", and ")
+        )))
     }
 
     /// What `topic` loses with the settings `after`.
@@ -181,7 +214,7 @@ impl Admin {
         {
             let hidden = |limit: Limit| DeletingChange {
                 what: limit.messages() + "; the amount needs the describe right on the topic",
-                is_worth_warning: true,
+                affects_stored: true,
             };
             return limits.into_iter().map(hidden).collect();
         }
@@ -225,6 +258,7 @@ impl Admin {
             let cutoff_us = self
                 .clock
                 .now_micros()
+                .saturating_add(AT_ONCE.as_micros() as u64)
                 .saturating_sub(age.as_micros() as u64);
             let position = v1::Position {
                 at: Some(At::TimestampUs(cutoff_us)),
@@ -236,6 +270,7 @@ impl Admin {
             return Ok(Amount {
                 deleted: place.offset.saturating_sub(place.start),
                 stored: place.commit.saturating_sub(place.start),
+                excess_bytes: 0,
             });
         }
         let nodes = found.nodes();
@@ -243,24 +278,26 @@ impl Admin {
             .router
             .describe_at_leader(found.group(), &nodes, context, Op::Describe)
             .await?;
+        let stored = log.commit.saturating_sub(log.start);
         let Limit::Bytes(kept) = limit else {
-            let stored = log.commit.saturating_sub(log.start);
             return Ok(Amount {
                 deleted: stored,
                 stored,
+                excess_bytes: 0,
             });
         };
-        let mut stored = log.bytes;
+        let mut bytes = log.bytes;
         // The limit also counts what is only in the bucket, and what compression has saved.
         if may_have_history(found)
             && let Some(history) = self.history_at(found, NodeId(log.leader), context).await?
         {
-            stored += history.remote_bytes.saturating_sub(history.evictable_bytes);
-            stored += history.plain_bytes.saturating_sub(history.bytes);
+            bytes += history.remote_bytes.saturating_sub(history.evictable_bytes);
+            bytes += history.plain_bytes.saturating_sub(history.bytes);
         }
         Ok(Amount {
-            deleted: stored.saturating_sub(kept),
+            deleted: if bytes > kept { stored } else { 0 },
             stored,
+            excess_bytes: bytes.saturating_sub(kept),
         })
     }
 }

@@ -1,8 +1,10 @@
 //! Validates a change to a topic by applying it to a copy of the controller's state.
 
-use super::Admin;
+use super::{Admin, topics::invalid};
 use crate::{
-    controller::{Command, ControllerState, TopicRecord, UpdateTopic, Verdict, protection},
+    controller::{
+        Command, ControllerState, TopicRecord, UpdateTopic, Verdict, protection, settings,
+    },
     core::control::refusal,
     failure::Failure,
     request::context::CallContext,
@@ -17,6 +19,7 @@ impl Admin {
         request: v1::PreviewTopicRequest,
         context: &CallContext,
     ) -> Result<v1::CreateTopicResponse, Failure> {
+        settings::check_units("settings", &request.settings).map_err(invalid)?;
         let request = v1::CreateTopicRequest {
             name: request.name,
             partitions: request.partitions,
@@ -29,14 +32,19 @@ impl Admin {
         Ok(self.create_response(&topic, context))
     }
 
-    /// Answers as [`Admin::update_topic`] would.
+    /// Answers as [`Admin::update_topic`] would if the deletion were accepted.
     pub async fn preview_topic_update(
         &self,
         request: v1::PreviewTopicUpdateRequest,
         context: &CallContext,
     ) -> Result<v1::UpdateTopicResponse, Failure> {
         let v1::PreviewTopicUpdateRequest { name, set, unset } = request;
-        let request = v1::UpdateTopicRequest { name, set, unset };
+        let request = v1::UpdateTopicRequest {
+            name,
+            set,
+            unset,
+            accept_deletion: true,
+        };
         let update = self.update_command(request, context).await?;
         self.node.check_formed()?;
         Box::pin(self.router.catch_up_with_controller(context)).await?;

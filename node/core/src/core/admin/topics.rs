@@ -5,8 +5,8 @@ use crate::{
     access::{Resource, Right},
     config::keys,
     controller::{
-        Command, ControllerState, CreateTopic, TopicRecord, UpdateTopic, Verdict, deleting,
-        protection, settings,
+        Command, ControllerState, CreateTopic, TopicRecord, UpdateTopic, Verdict, protection,
+        settings,
     },
     core::{
         control::refusal,
@@ -38,6 +38,7 @@ impl Admin {
         request: v1::CreateTopicRequest,
         context: &CallContext,
     ) -> Result<v1::CreateTopicResponse, Failure> {
+        settings::check_units("settings", &request.settings).map_err(invalid)?;
         let topic = self
             .commit_topic(request, Vec::new(), false, context)
             .await?;
@@ -50,9 +51,7 @@ impl Admin {
         topic: &TopicRecord,
         context: &CallContext,
     ) -> v1::CreateTopicResponse {
-        let mut warnings =
-            Vec::from_iter(deleting::suspect_retention(&topic.name, &topic.settings));
-        warnings.extend(self.node.retention_warnings(topic, context));
+        let mut warnings = self.node.retention_warnings(topic, context);
         warnings.extend(replica_memory_warning(&self.node, topic, context));
         warnings.extend(self.node.taken_name_warning(&topic.name, context));
         v1::CreateTopicResponse {
@@ -122,6 +121,7 @@ impl Admin {
         check_not_internal(&request.name)?;
         let set = request.set.into_iter().collect();
         let change = settings::Change::check(&set, &request.unset).map_err(invalid)?;
+        settings::check_units("set", &set).map_err(invalid)?;
         self.check_batch_bytes("set", &change.set)?;
         let change = change.write_out_roll(self.segment_bytes);
         self.need_bucket("set", &change.set, context).await?;
@@ -244,9 +244,10 @@ impl Admin {
         request: v1::UpdateTopicRequest,
         context: &CallContext,
     ) -> Result<v1::UpdateTopicResponse, Failure> {
+        let is_accepted = request.accept_deletion;
         let update = self.update_command(request, context).await?;
         // Counted first, since retention may act at once.
-        let deletions = Box::pin(self.deletions_by(&update, context)).await;
+        let deletions = Box::pin(self.deletions_by(&update, is_accepted, context)).await?;
         let topic = Box::pin(self.commit_update(update, context)).await?;
         for warning in deletions.iter().filter_map(|one| one.warning(&topic.name)) {
             tracing::info!("{warning}");
@@ -291,6 +292,7 @@ impl Admin {
             warnings: deleting
                 .chain(self.node.retention_warnings(topic, context))
                 .collect(),
+            deletes_stored: Some(deletions.iter().any(|one| one.affects_stored)),
             deletes: deletions.into_iter().map(|one| one.what).collect(),
         }
     }
@@ -355,7 +357,7 @@ impl Admin {
     }
 }
 
-fn invalid(refusal: settings::Refusal) -> Failure {
+pub(super) fn invalid(refusal: settings::Refusal) -> Failure {
     Failure::invalid(&refusal.field, refusal.problem)
 }
 

@@ -8,11 +8,11 @@ mod rights;
 mod streams;
 mod topics;
 
-use super::{Core, Items, Polled, backup::Backups};
+use super::{Core, Items, Polled, backup::Backups, queues::moved_keys::Grower};
 use crate::{
     access::{Resource, Right},
     config::Limits,
-    controller::{ControllerState, configs::ChangeConfigs},
+    controller::{ControllerState, assignment::Assignments, configs::ChangeConfigs},
     failure::Failure,
     metrics::Metrics,
     permits::Budget,
@@ -115,13 +115,29 @@ impl Core {
         request: v1::AddPartitionsRequest,
         context: &CallContext,
     ) -> Result<v1::AddPartitionsResponse, Failure> {
-        let (topic, dry_run) = (request.topic.clone(), request.dry_run);
+        let checked = self.check_growth(&request, Vec::new(), Grower::Native, context);
+        let key_warnings = Box::pin(checked).await?;
         let mut response = self.admin.add_partitions(request, context).await?;
-        response.key_warnings =
-            Box::pin(self.queues.moved_key_warnings(&topic, dry_run, context)).await;
+        response.key_warnings = key_warnings;
         response.warnings.extend_from_slice(&response.key_warnings);
         self.hide_settings(&mut response.topic, context);
         Ok(response)
+    }
+
+    /// Returns what the growth breaks by moving keys, unless that or anything else refuses it.
+    async fn check_growth(
+        &self,
+        request: &v1::AddPartitionsRequest,
+        assignments: Assignments,
+        grower: Grower,
+        context: &CallContext,
+    ) -> Result<Vec<String>, Failure> {
+        let trial = v1::AddPartitionsRequest {
+            dry_run: true,
+            ..request.clone()
+        };
+        self.admin.grow(trial, assignments, context).await?;
+        self.queues.check_moved_keys(request, grower, context).await
     }
 
     /// A caller who may not see a topic's settings gets only the one that producers need.

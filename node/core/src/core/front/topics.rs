@@ -10,6 +10,7 @@ use crate::{
     core::{
         Core,
         access::{Need, Rule},
+        queues::moved_keys::Grower,
     },
     failure::Failure,
     request::context::CallContext,
@@ -50,19 +51,14 @@ impl Core {
     ) -> Result<Arc<TopicRecord>, Failure> {
         let assigned = Assigned(&request, &assignments, false);
         let action = self.node.access.admit(&assigned, context)?;
-        let dry_run = request.dry_run;
-        let result = self.admin.grow(request, assignments, context).await;
+        let grow = async {
+            let checked = self.check_growth(&request, assignments.clone(), Grower::Kafka, context);
+            Box::pin(checked).await?;
+            self.admin.grow(request, assignments, context).await
+        };
+        let result = grow.await;
         action.ended(result.as_ref().err());
-        let (topic, _) = result?;
-        if !dry_run {
-            // Kafka's response has no place for warnings, so only the log gets them.
-            Box::pin(
-                self.queues
-                    .moved_key_warnings(&topic.name, dry_run, context),
-            )
-            .await;
-        }
-        Ok(Arc::new(topic))
+        Ok(Arc::new(result?.0))
     }
 
     /// Waits briefly until the partitions have leaders. One without a live majority holds up nothing.

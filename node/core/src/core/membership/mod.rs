@@ -286,6 +286,7 @@ impl Membership {
             at_revision: None,
             factor_of,
         };
+        state.check_sizes(&start.targets)?;
         let planned = status::planned(&preview(state, &start)?, &start.targets);
         if !dry_run {
             self.control.mutate(start, context).await?;

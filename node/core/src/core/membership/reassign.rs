@@ -73,6 +73,7 @@ impl Membership {
             return state.check_assignment(&origin).map(|()| origin);
         };
         state.check_assignment(nodes)?;
+        state.check_size(&found.topic, partition, nodes.len())?;
         // A new node that is down only blocks the move. Without a leader it could not even be cancelled.
         self.planner(state)
             .check_quorum(&format!("{name} has"), &state.origin_nodes(partition))?;

@@ -23,7 +23,7 @@ pub(super) mod driver;
 mod exchange;
 mod giving_up;
 mod mirrored;
-mod moved_keys;
+pub(super) mod moved_keys;
 mod native;
 mod order;
 mod outlook;

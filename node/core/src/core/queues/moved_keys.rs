@@ -10,11 +10,32 @@ use super::{
 };
 use crate::{
     access::{Resource, Right},
-    controller::{QUEUES_TOPIC, TopicRecord, settings::TopicSettings},
-    core::{ask_each, routing::lookup::partitions_of},
+    controller::{QUEUES_TOPIC, TopicRecord, protection, settings::TopicSettings},
+    core::{Found, ask_each, routing::lookup::partitions_of},
+    failure::{Failure, Subreason},
     request::context::CallContext,
+    support::suggest::suggest,
 };
-use std::collections::BTreeSet;
+use imprint_client::records_of;
+use imprint_proto::{
+    batch::batches_in,
+    v1::{self, position::At},
+};
+use std::{collections::BTreeSet, ops::Range};
+use tokio::time::timeout_at;
+
+/// Of one read in search of a key.
+const READ_BYTES: u32 = 1 << 20;
+/// How long such a read waits for a replica that is behind its leader.
+const READ_WAIT_MS: u32 = 100;
+
+/// Who asks for more partitions.
+#[derive(Clone, Copy, PartialEq)]
+pub(in crate::core) enum Grower {
+    Native,
+    /// It cannot pass a flag, and Kafka grows a compacted topic without asking.
+    Kafka,
+}
 
 /// What relies on each key's partition.
 enum Reliance {
@@ -43,34 +64,42 @@ impl Reliance {
 }
 
 impl Queues {
-    /// The warnings for a caller who grows a topic, which are also logged unless it is a dry run. It cannot fail, since the
-    /// partitions may be added already.
-    pub(in crate::core) async fn moved_key_warnings(
+    /// Refuses growth that breaks something, unless the request accepts that or is a native dry run. Returns what it breaks.
+    pub(in crate::core) async fn check_moved_keys(
         &self,
-        topic: &str,
-        dry_run: bool,
+        request: &v1::AddPartitionsRequest,
+        grower: Grower,
         context: &CallContext,
-    ) -> Vec<String> {
-        let Some(record) = self.node.controller().topics.get(topic).cloned() else {
-            return Vec::new();
-        };
+    ) -> Result<Vec<String>, Failure> {
+        let (topic, dry_run) = (request.topic.as_str(), request.dry_run);
+        let record = self.node.controller().topics.get(topic).cloned();
+        let record = record.ok_or_else(|| Failure::topic_not_found(topic))?;
         let as_node = || CallContext::node(ASK_WITHIN.min(context.left() / 3));
-        let reliances = self.reliances(&record, &as_node()).await;
-        if reliances.is_empty() || self.is_known_empty(topic, &as_node()).await {
-            return Vec::new();
+        let mut reliances = self.reliances(&record, &as_node()).await;
+        if reliances.is_empty() || self.is_known_keyless(topic, &as_node()).await {
+            return Ok(Vec::new());
         }
-        let mut warnings = Vec::new();
-        for reliance in reliances.iter().take(MAX_WARNINGS) {
-            if !dry_run {
-                tracing::warn!("{}", reliance.warning(topic, |_, _| true));
-            }
-            let access = &self.node.access;
-            warnings.push(reliance.warning(topic, |right, resource| {
-                access.may(context, right, resource)
-            }));
-        }
+        reliances.truncate(MAX_WARNINGS);
+        let may = |right, resource: Resource<'_>| self.node.access.may(context, right, resource);
+        let mut warnings = Vec::from_iter(reliances.iter().map(|one| one.warning(topic, may)));
         warnings.dedup();
-        warnings
+        if grower == Grower::Kafka && matches!(reliances[..], [Reliance::Compaction]) {
+            let what = "more partitions through Kafka, since they move its keys";
+            protection::check(&record, what).map_err(protection::failure)?;
+        } else if grower == Grower::Kafka || !(request.move_keys || dry_run) {
+            return Err(Subreason::ConfirmationRequired.failure(format!(
+                "{}. To accept that, run `{}` (move_keys in gRPC)",
+                warnings.join(", and "),
+                suggest("topic add-partitions")
+                    .arg(topic)
+                    .flag("--total", request.total)
+                    .switch("--move-keys")
+            )));
+        }
+        for reliance in reliances.iter().filter(|_| !dry_run) {
+            tracing::warn!("{}", reliance.warning(topic, |_, _| true));
+        }
+        Ok(warnings)
     }
 
     async fn reliances(&self, topic: &TopicRecord, context: &CallContext) -> Vec<Reliance> {
@@ -106,15 +135,57 @@ impl Queues {
         all
     }
 
-    async fn is_known_empty(&self, topic: &str, context: &CallContext) -> bool {
+    /// Whether all stored messages could be read in time, and none has a key. The first key ends the search.
+    async fn is_known_keyless(&self, topic: &str, context: &CallContext) -> bool {
         let partitions = partitions_of(&self.node.controller(), topic);
         let asks = Vec::from_iter(
             partitions
                 .iter()
                 .map(|found| self.log_bounds(found, context)),
         );
-        let logs = ask_each(asks).await;
-        logs.iter()
-            .all(|log| log.is_some_and(|(start, end)| start >= end))
+        for (found, log) in partitions.iter().zip(ask_each(asks).await) {
+            let Some((start, end)) = log else {
+                return false;
+            };
+            let search = Box::pin(self.has_key(found, start..end, context));
+            if timeout_at(context.deadline, search).await != Ok(Some(false)) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// `None` if the messages cannot be read.
+    async fn has_key(
+        &self,
+        found: &Found,
+        mut offsets: Range<u64>,
+        context: &CallContext,
+    ) -> Option<bool> {
+        while !offsets.is_empty() {
+            let at = Some(At::Offset(offsets.start));
+            let request = v1::PollRequest {
+                topic: found.topic.name.clone(),
+                partition: found.index,
+                position: Some(v1::Position { at }),
+                isolation: v1::Isolation::Uncommitted.into(),
+                max_bytes: READ_BYTES,
+                max_wait_ms: READ_WAIT_MS,
+                gaps: true,
+                ..Default::default()
+            };
+            let polled = self.fetch.poll_in_pieces(request, context).await.ok()?;
+            let batches = batches_in(&polled.batches).ok()?;
+            let records = batches.iter().filter(|batch| batch.marker().is_none());
+            if records.flat_map(records_of).any(|one| one.key().is_some()) {
+                return Some(true);
+            }
+            offsets.start = polled.head.next_offset;
+            // Reads from memory never wait, and the deadline has to be noticed.
+            if context.left().is_zero() && !offsets.is_empty() {
+                return None;
+            }
+        }
+        Some(false)
     }
 }

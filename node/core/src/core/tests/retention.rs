@@ -28,8 +28,9 @@ async fn set_at(cluster: &FakeCluster, node: u64, settings: &[(&str, String)]) {
     let set = settings.iter().map(|(k, v)| (k.to_string(), v.clone()));
     let request = v1::UpdateTopicRequest {
         name: "t".into(),
-        set: set.collect(),
+        set: crate::controller::settings::with_units(&set.collect()),
         unset: Vec::new(),
+        accept_deletion: true,
     };
     let updated = cluster.core(node).update_topic(request, &context()).await;
     updated.expect("updated");

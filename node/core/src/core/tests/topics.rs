@@ -219,7 +219,7 @@ async fn a_burst_of_changes_does_not_put_off_the_next_attempt_to_open_a_replica(
         let request = v1::UpdateTopicRequest {
             name: "t".into(),
             set: [("retention_ms".into(), format!("{days}d"))].into(),
-            unset: Vec::new(),
+            ..Default::default()
         };
         core.update_topic(request, &context()).await.expect("set");
         tokio::time::sleep(Duration::from_millis(10)).await;

@@ -8,6 +8,7 @@ fn update(set: &[(&str, &str)], unset: &[&str]) -> v1::UpdateTopicRequest {
         name: "t".into(),
         set: set.collect(),
         unset: unset.iter().map(ToString::to_string).collect(),
+        accept_deletion: false,
     }
 }
 

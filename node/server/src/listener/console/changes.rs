@@ -13,6 +13,8 @@ pub(super) struct TopicChange {
     set: HashMap<String, String>,
     unset: Vec<String>,
     dry_run: bool,
+    #[serde(default)]
+    accept_deletion: bool,
 }
 
 /// A dry run says what the change would delete.
@@ -26,6 +28,7 @@ pub(super) async fn update_topic(
         set,
         unset,
         dry_run,
+        accept_deletion,
     } = change;
     let response = match dry_run {
         true => {
@@ -35,14 +38,19 @@ pub(super) async fn update_topic(
         false => {
             act(
                 core,
-                v1::UpdateTopicRequest { name, set, unset },
+                v1::UpdateTopicRequest {
+                    name,
+                    set,
+                    unset,
+                    accept_deletion,
+                },
                 None,
                 context,
             )
             .await?
         }
     };
-    Ok(json!({ "deletes": response.deletes }))
+    Ok(json!({ "deletes": response.deletes, "deletes_stored": response.deletes_stored }))
 }
 
 pub(super) async fn delete_topic(

@@ -162,7 +162,8 @@ pub(super) fn error(failure: &Failure) -> Kafka {
             Subreason::TransactionsDisabled
             | Subreason::TransactionLimit
             | Subreason::TopicIsMirror
-            | Subreason::TopicProtected,
+            | Subreason::TopicProtected
+            | Subreason::ConfirmationRequired,
         ) => Kafka::PolicyViolation,
         S(Subreason::Unauthenticated) => Kafka::ClusterAuthorizationFailed,
         S(Subreason::PermissionDenied) => match failure.denied_resource() {
@@ -195,6 +196,7 @@ mod tests {
                 Subreason::TransactionalIdNotFound => 49,
                 Subreason::TransactionsDisabled | Subreason::TransactionLimit => 44,
                 Subreason::TopicIsMirror | Subreason::TopicProtected => 44,
+                Subreason::ConfirmationRequired => 44,
                 Subreason::Unauthenticated | Subreason::PermissionDenied => 31,
                 Subreason::BucketUnavailable => 56,
                 Subreason::NotHeld => 121,

@@ -69,7 +69,7 @@ pub(crate) const MAX_MS_APART: Definition = config(
 pub const MIN_INSYNC_REPLICAS: Definition = config(
     "min.insync.replicas",
     int(1),
-    "No effect in Imprint: every write needs a majority of the replicas, which is the default shown. A higher value is not enforced, and `imprint cluster status` warns of it.",
+    "Every write needs a majority of the replicas, which is the default shown. A value above both that and 2 is refused.",
 )
 .like("min.insync.replicas");
 

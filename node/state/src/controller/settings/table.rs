@@ -125,7 +125,7 @@ topic_settings! {
     PROTECTED, protected: bool {
         kind: Kind::Boolean,
         default: "false",
-        meaning: "Whether deleting the topic, trims and changes of settings that could delete records are refused. Retention and compaction go on. Only a change that names nothing else clears it.",
+        meaning: "Whether deleting the topic, trims, fewer replicas and changes of settings that could delete records are refused. Retention and compaction go on. Only a change that names nothing else clears it.",
         feature: Some(version::TOPIC_PROTECTION),
         kafka: Some("imprint.protected"),
         spared_by_alter_configs: true,

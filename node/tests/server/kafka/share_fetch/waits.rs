@@ -157,7 +157,7 @@ async fn a_short_retention_is_warned_of_before_the_first_worker() {
     let topic = NewTopic {
         name: "t".into(),
         partitions: 1,
-        settings: retention("10000"),
+        settings: retention("10s"),
         ..NewTopic::default()
     };
     check(
@@ -172,7 +172,7 @@ async fn a_short_retention_is_warned_of_before_the_first_worker() {
     check(health().await, 1);
     check(delay(9_000).await, 0);
     check(health().await, 0);
-    for (time, expected) in [("9000", 1), ("9001", 0)] {
+    for (time, expected) in [("9000ms", 1), ("9001ms", 0)] {
         let changed = admin.update_topic_with_warnings("t", retention(time), Vec::new());
         check(changed.await.unwrap().warnings, expected);
     }

@@ -3,7 +3,7 @@
 use super::{Case, Code, Effect, Finding, Here, Step, Subject};
 use crate::controller::{
     protection::is_protected,
-    settings::{PROTECTED, Settings},
+    settings::{PROTECTED, Settings, spelled},
 };
 use crate::support::suggest::suggest;
 
@@ -65,7 +65,7 @@ fn alter_command(topic: &str, pending: &Settings) -> String {
         .iter()
         .fold(alter, |alter, (key, value)| match value.as_str() {
             "" => alter.flag("--unset", key),
-            value => alter.flag("--set", format!("{key}={value}")),
+            value => alter.flag("--set", format!("{key}={}", spelled(key, value))),
         });
     alter.to_string()
 }

@@ -163,6 +163,7 @@ async fn grow(
         total: topic.count.try_into().unwrap_or(0),
         // The right, the topic and the count are checked before the assignments.
         dry_run: dry_run || assignments.is_err(),
+        move_keys: false,
     };
     let valid = assignments.clone().unwrap_or_default();
     let grown = Box::pin(call.core.commit_partitions(add, valid, context)).await?;

@@ -39,7 +39,7 @@ impl Queue<'_> {
     async fn compact(&self) {
         let admin = self.broker.client.admin();
         let settings = owned(&[("cleanup_policy", "compact")]);
-        let updated = admin.update_topic(&self.name, settings, Vec::new());
+        let updated = admin.update_topic_accepting_deletion(&self.name, settings, Vec::new());
         updated.await.unwrap();
         let asked = admin.compact_topic(&self.name, &[]).await.unwrap();
         eventually!("the topic is compacted", {

@@ -9,7 +9,7 @@ use crate::{
         deleting::can_delete,
         mutation::Mutation,
         protection,
-        settings::{Change, PROTECTED, Settings},
+        settings::{Change, PROTECTED, Settings, with_units},
     },
     core::configs::GroupConfigs,
     failure::Failure,
@@ -304,10 +304,12 @@ impl<'a> Alter<'a> {
         {
             change = clear;
         }
+        // Kafka's tools can give neither a unit nor a confirmation.
         let update = v1::UpdateTopicRequest {
             name: name.to_owned(),
-            set: change.set.into_iter().collect(),
+            set: with_units(&change.set),
             unset: change.unset,
+            accept_deletion: true,
         };
         match self.validate_only {
             true => core

@@ -30,6 +30,7 @@ pub struct Client {
     /// Unspecified until it is chosen.
     pub(crate) isolation: v1::Isolation,
     pub(crate) is_backup: bool,
+    pub(crate) reads_stale: bool,
 }
 
 #[derive(Debug)]
@@ -180,6 +181,7 @@ impl Client {
             shared: Arc::new(shared),
             isolation: v1::Isolation::Unspecified,
             is_backup: false,
+            reads_stale: false,
         })
     }
 
@@ -195,6 +197,16 @@ impl Client {
         };
         Client {
             isolation,
+            ..self.clone()
+        }
+    }
+
+    /// A handle to the same connections whose consumers also read from a server that is cut off from the controller. They may then
+    /// miss the newest messages, or get those of a topic that was deleted. Other consumers fail with [`STALE_READ`](crate::STALE_READ).
+    #[must_use]
+    pub fn with_stale_reads(&self) -> Client {
+        Client {
+            reads_stale: true,
             ..self.clone()
         }
     }

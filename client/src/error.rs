@@ -50,6 +50,7 @@ struct Inner {
     attempts: u32,
     /// Whether the client created this error, as opposed to receiving it from a server.
     made_here: bool,
+    trimmed: Option<u64>,
     details: Details,
 }
 
@@ -62,6 +63,9 @@ pub const CONNECTION_LOST: &str = "CONNECTION_LOST";
 pub const NO_ANSWER: &str = "NO_ANSWER";
 /// Reason given when either side refused the TLS handshake, or only one side uses TLS.
 pub const TLS_FAILED: &str = "TLS_FAILED";
+/// Reason given when a consumer reaches only servers that are cut off from the controller. It is transient.
+/// [`Client::with_stale_reads`](crate::Client::with_stale_reads) reads from them anyway.
+pub const STALE_READ: &str = "STALE_READ";
 
 impl ClientError {
     /// Classifies the gRPC status of a failed attempt at `server`.
@@ -117,6 +121,7 @@ impl ClientError {
             server: server.to_owned(),
             attempts: 1,
             made_here: false,
+            trimmed: None,
             details,
         }))
     }
@@ -135,6 +140,7 @@ impl ClientError {
             server: server.to_owned(),
             attempts: 1,
             made_here: true,
+            trimmed: None,
             details: Details {
                 reason: Some(reason.to_owned()),
                 ..Details::default()
@@ -145,6 +151,22 @@ impl ClientError {
     fn tls_failed(cause: &str, outcome: Outcome, server: &str) -> ClientError {
         let message = format!("TLS with {server} failed: {cause}");
         ClientError::local(Code::Unavailable, TLS_FAILED, message, outcome, server)
+    }
+
+    pub(crate) fn stale_read(message: String, server: &str) -> ClientError {
+        ClientError::local(
+            Code::Unavailable,
+            STALE_READ,
+            message,
+            Outcome::Refused,
+            server,
+        )
+    }
+
+    /// The same error as the report of `count` offsets that were removed before they were read.
+    pub(crate) fn of_trimmed(mut self, count: u64, message: String) -> ClientError {
+        (self.0.trimmed, self.0.message) = (Some(count), message);
+        self
     }
 
     /// An attempt at `server` that was given up when its time was over.
@@ -230,6 +252,12 @@ impl ClientError {
     /// Start (first retained) and end (first unwritten) offset of the log, when a position was outside it.
     pub fn offsets(&self) -> Option<(u64, u64)> {
         self.0.details.offsets
+    }
+
+    /// How many offsets retention or a trim removed before they were read, if that stopped a consumer or a worker. See
+    /// [`OnTrimmed`](crate::OnTrimmed).
+    pub fn trimmed(&self) -> Option<u64> {
+        self.0.trimmed
     }
 
     /// The arguments that were refused.
@@ -333,6 +361,9 @@ impl fmt::Display for ClientError {
         }
         if let Some((start, end)) = self.offsets() {
             write!(f, "; the log holds offsets {start}..{end}")?;
+        }
+        if self.trimmed().is_some() {
+            f.write_str("; OnTrimmed::Start skips the removed ones")?;
         }
         if self.attempts() > 1 {
             write!(f, "; after {} attempts", self.attempts())?;

@@ -100,7 +100,9 @@ pub use consumer::{
 };
 pub use details::{FieldViolation, LeaderHint};
 pub use dial::{BoxStream, ByteStream, Dial, TcpDial};
-pub use error::{CONNECTION_LOST, ClientError, NO_ANSWER, Outcome, TLS_FAILED, UNREACHABLE};
+pub use error::{
+    CONNECTION_LOST, ClientError, NO_ANSWER, Outcome, STALE_READ, TLS_FAILED, UNREACHABLE,
+};
 pub use group::{
     DeadLetters, GroupConsumer, GroupError, GroupEvents, GroupOptions, Groups, Received, Revoked,
     SeekGroup,

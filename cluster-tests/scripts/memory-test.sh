@@ -40,7 +40,7 @@ w3 3
 readers=()
 for node in "${NODES[@]}"; do
   for _ in $(seq "$READERS_PER_NODE"); do
-    slowly "$IMPRINT" consume load --at "$node" --from start &
+    slowly "$IMPRINT" consume load --at "$node" --from start --on-trimmed start &
     readers+=($!)
   done
   for _ in 1 2 3 4 5; do

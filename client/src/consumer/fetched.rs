@@ -124,8 +124,8 @@ impl Fetched {
         self.batches.retain(|batch| batch.base_offset() < end);
     }
 
-    /// Whether the server that was asked is out of touch with the controller. The topic may then have been deleted, or created
-    /// again, without its knowledge, and these are the former topic's records. Always false from a server up to 0.1.7.
+    /// Whether the server that was asked is out of touch with the controller. The topic may then have been deleted since the
+    /// consumer started or, [`with_stale_reads`](crate::Client::with_stale_reads), before. Always false from a server up to 0.1.7.
     pub fn metadata_may_be_stale(&self) -> bool {
         self.metadata_may_be_stale
     }

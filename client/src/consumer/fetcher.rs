@@ -127,6 +127,8 @@ pub(super) struct PartitionFetcher {
     poll_fallback_until: Option<Instant>,
     /// Whether the last reply came from a replica that has lost contact with its leader.
     replica_lost_leader: bool,
+    /// Since when all replies have come from such replicas, through servers that are cut off from the controller too.
+    stale_since: Option<Instant>,
     connection_count_at_last_call: u64,
     reconnected: bool,
     form: BatchForm,
@@ -148,6 +150,7 @@ impl PartitionFetcher {
             empty_subscriptions: 0,
             poll_fallback_until: None,
             replica_lost_leader: false,
+            stale_since: None,
             connection_count_at_last_call: 0,
             reconnected: false,
             form: BatchForm::Stored,
@@ -183,7 +186,26 @@ impl PartitionFetcher {
             self.avoid_replica(reply.served_by.as_ref().map_or(0, |node| node.node_id));
         }
         self.replica_lost_leader = cut_off;
+        match cut_off && reply.metadata_may_be_stale && !self.client.reads_stale {
+            true => self.check_stale_time(&reply)?,
+            false => self.stale_since = None,
+        }
         Ok(reply)
+    }
+
+    /// Fails once no better server was found within the client's deadline. The reader would otherwise take an outage for an idle topic.
+    fn check_stale_time(&mut self, reply: &v1::PollResponse) -> Result<(), ClientError> {
+        let since = self.stale_since.get_or_insert_with(Instant::now);
+        if since.elapsed() < self.client.options().deadline {
+            return Ok(());
+        }
+        self.stale_since = None;
+        let node = reply.served_by.clone().unwrap_or_default();
+        let message = format!(
+            "node {} is cut off from the controller and from the leader of {}, which may have more messages",
+            node.node_id, self.partition
+        );
+        Err(ClientError::stale_read(message, &node.address))
     }
 
     /// Moves away from a replica that has lost contact with its leader, unless `ReadFrom::Node` requires it.

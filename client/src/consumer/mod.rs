@@ -12,13 +12,15 @@
 //!
 //! `reader` is one partition's task, and `readers` manages the set of them. `fetcher` subscribes or polls, with many partitions
 //! on `poll_streams`, and `replica_selector` selects the replica. `truncation` and `continuity` detect that messages already read
-//! have left the log. This module knows nothing of consumer groups, which build on `readers`.
+//! have left the log. `metadata` confirms the topic and finds added partitions.
+//! This module knows nothing of consumer groups, which build on `readers`.
 
 mod backlog;
 mod continuity;
 mod error;
 mod fetched;
 mod fetcher;
+mod metadata;
 mod poll_streams;
 mod reader;
 mod readers;
@@ -27,6 +29,7 @@ mod truncation;
 
 pub use error::ConsumeError;
 pub use fetched::{Fetched, Record, records_of};
+pub(crate) use metadata::TopicIds;
 pub(crate) use reader::{Assignment, FetchPermit, ReaderEvent};
 pub(crate) use readers::{Readers, unbounded_assignment};
 pub use replica_selector::ReadFrom;
@@ -35,7 +38,8 @@ use crate::client::{Client, PollOptions, Position};
 use crate::error::ClientError;
 use crate::partition::TopicPartition;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
-use std::collections::{BTreeMap, VecDeque};
+use metadata::GrowthWatch;
+use std::collections::{BTreeMap, VecDeque, btree_map::Entry};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -47,7 +51,7 @@ const MAX_CONCURRENT_CALLS: usize = 16;
 /// What a consumer does when its next offset is below the log's start offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum OnTrimmed {
-    /// Fails with an error that carries the start and end offsets.
+    /// Fails with `OFFSET_OUT_OF_RANGE`. [`ClientError::trimmed`] has the number of removed offsets.
     #[default]
     Fail,
     /// Continues with the first retained message.
@@ -83,7 +87,7 @@ impl Default for ReadOptions {
 /// Settings of a [`Consumer`]: its partitions, and where each starts and ends.
 #[derive(Debug, Clone)]
 pub struct ConsumerOptions {
-    /// Partitions to read; empty: all.
+    /// Partitions to read; empty: all. Unless `until` is set, that includes partitions that are added later, from their beginning.
     pub partitions: Vec<u32>,
     /// The start position of partitions not listed in `from_each`. Default: the first retained message.
     pub from: Position,
@@ -129,14 +133,6 @@ enum ReadState {
     Ended,
 }
 
-/// The ids that tell a topic and its partitions from others of the same name.
-#[derive(Debug)]
-pub(crate) struct TopicIds {
-    pub topic: u64,
-    /// By index.
-    pub partitions: BTreeMap<u32, u64>,
-}
-
 /// Reads partitions of one topic. Dropping it ends its tasks.
 ///
 /// It is a [`Stream`] too, of the same replies as [`Consumer::next`].
@@ -148,6 +144,8 @@ pub struct Consumer {
     partitions: BTreeMap<u32, PartitionState>,
     /// Resumed partitions whose held reply must be returned first.
     resumed: VecDeque<u32>,
+    /// `None` if the consumer keeps its first partitions.
+    growth: Option<GrowthWatch>,
     on_trimmed: OnTrimmed,
 }
 
@@ -156,13 +154,14 @@ impl Client {
     ///
     /// # Errors
     /// [`ConsumeError::UnknownPartition`] if `options.partitions` names a partition that does not exist.
-    /// [`ConsumeError::Call`] with `TOPIC_NOT_FOUND` or one of the [common errors](ClientError#common-errors).
+    /// [`ConsumeError::Call`] with an error of [`Client::topic_to_read`].
     pub async fn consumer(
         &self,
         topic: &str,
         options: ConsumerOptions,
     ) -> Result<Consumer, ConsumeError> {
-        let ids = self.topic_ids(topic, 0).await?;
+        let ids = TopicIds::of(&self.topic_to_read(topic).await?);
+        let grows = options.partitions.is_empty() && options.until.is_empty();
         let chosen = match options.partitions.is_empty() {
             true => ids.partitions.keys().copied().collect(),
             false => options.partitions.clone(),
@@ -173,6 +172,7 @@ impl Client {
             readers: Readers::new(self.clone(), options.reading.clone()),
             partitions: BTreeMap::new(),
             resumed: VecDeque::new(),
+            growth: grows.then(|| GrowthWatch::start(self.clone(), topic.into(), ids.clone())),
             on_trimmed: options.on_trimmed,
         };
         for partition in chosen {
@@ -192,22 +192,6 @@ impl Client {
             .into_iter()
             .for_each(|one| consumer.start_reader(one));
         Ok(consumer)
-    }
-
-    /// A server that knows the name with an id below `min_topic_id` catches up first.
-    pub(crate) async fn topic_ids(
-        &self,
-        topic: &str,
-        min_topic_id: u64,
-    ) -> Result<TopicIds, ClientError> {
-        let topic = self.admin().get_topic_since(topic, min_topic_id).await?;
-        let partitions = topic.partitions.iter();
-        Ok(TopicIds {
-            topic: topic.topic_id,
-            partitions: partitions
-                .map(|partition| (partition.index, partition.partition_id))
-                .collect(),
-        })
     }
 
     /// The offset after the last message acknowledged before this call, per partition. With
@@ -323,6 +307,11 @@ impl Consumer {
         if let Some(held) = self.take_paused_reply() {
             return Poll::Ready(Some(Ok(held)));
         }
+        while let Some(growth) = &mut self.growth
+            && let Poll::Ready(Some(ids)) = growth.grown.poll_recv(context)
+        {
+            self.read_added_partitions(ids);
+        }
         loop {
             let paused = |part: &PartitionState| part.state == ReadState::Paused;
             if self.readers.is_empty() && !self.partitions.values().any(paused) {
@@ -347,6 +336,22 @@ impl Consumer {
                     }
                     return Poll::Ready(Some(reply));
                 }
+            }
+        }
+    }
+
+    fn read_added_partitions(&mut self, ids: TopicIds) {
+        self.topic_id = ids.topic;
+        for (partition, partition_id) in ids.partitions {
+            if let Entry::Vacant(added) = self.partitions.entry(partition) {
+                added.insert(PartitionState {
+                    partition_id,
+                    next_position: Position::First,
+                    end_offset: None,
+                    state: ReadState::Reading,
+                    paused_reply: None,
+                });
+                self.start_reader(partition);
             }
         }
     }

@@ -325,12 +325,18 @@ impl Reader {
             }
             return Err(error);
         }
+        let until = self.assignment.end_offset.unwrap_or(u64::MAX);
         let next_offset = match self.assignment.on_trimmed {
-            OnTrimmed::Fail => return Err(error.into()),
+            OnTrimmed::Fail => {
+                let (count, partition) = (start.min(until) - from, &self.assignment.partition);
+                let message = format!(
+                    "retention or a trim removed {count} unread offset(s) of {partition}, from offset {from}"
+                );
+                return Err(error.of_trimmed(count, message).into());
+            }
             OnTrimmed::Start => start,
             OnTrimmed::End => end.max(start),
         };
-        let until = self.assignment.end_offset.unwrap_or(u64::MAX);
         Ok(Fetched {
             partition: self.assignment.partition.partition,
             start_offset: start,

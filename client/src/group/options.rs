@@ -14,8 +14,8 @@ pub struct GroupOptions {
     /// Where to start in a partition without a committed offset. Default: at the first retained message. A partition whose
     /// messages are all newer than the group's oldest commit in its topic is always read from its beginning.
     pub start: Position,
-    /// What to do if the next messages were trimmed before the group read them. Default: continue at the first retained one,
-    /// and count the gap in [`GroupConsumer::skipped`](crate::GroupConsumer::skipped).
+    /// What to do if the next messages were trimmed before the group read them. Default: fail, and keep the committed offset.
+    /// The other choices count the gap in [`GroupConsumer::skipped`](crate::GroupConsumer::skipped).
     pub on_trimmed: OnTrimmed,
     /// The auto-commit interval, which bounds redelivery after a crash. `None`: manual commits only. Default 1 s.
     pub commit_every: Option<Duration>,
@@ -44,7 +44,7 @@ impl Default for GroupOptions {
     fn default() -> Self {
         GroupOptions {
             start: Position::First,
-            on_trimmed: OnTrimmed::Start,
+            on_trimmed: OnTrimmed::Fail,
             commit_every: Some(Duration::from_secs(1)),
             session_timeout: Duration::from_secs(10),
             max_handling: Duration::from_secs(300),

@@ -28,7 +28,8 @@ pub use calls::{AckError, Queues};
 pub use job::{Job, Verdict};
 
 use crate::client::Client;
-use crate::error::ClientError;
+use crate::consumer::OnTrimmed;
+use crate::error::{ClientError, Outcome};
 use crate::group::{default_member_name, new_member_id};
 use crate::retry;
 use imprint_proto::v1;
@@ -39,6 +40,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
+use tonic::Code;
 
 /// The long poll of a worker that waits indefinitely.
 const LONG_POLL: Duration = Duration::from_secs(5);
@@ -54,6 +56,8 @@ pub struct WorkerOptions {
     pub max_handling: Duration,
     /// Bytes to receive at a time, though at least one message. Default 1 MiB.
     pub max_bytes: u32,
+    /// What to do while [`Worker::trimmed`] is not 0. Default: fail. Either other choice takes the retained messages.
+    pub on_trimmed: OnTrimmed,
 }
 
 impl Default for WorkerOptions {
@@ -62,6 +66,7 @@ impl Default for WorkerOptions {
             name: None,
             max_handling: Duration::from_secs(300),
             max_bytes: 1 << 20,
+            on_trimmed: OnTrimmed::Fail,
         }
     }
 }
@@ -121,7 +126,8 @@ impl Worker {
     /// Cancellation safe: a job that arrives afterwards is held for the next call.
     ///
     /// # Errors
-    /// Only permanent ones, such as `TOPIC_NOT_FOUND` and `PERMISSION_DENIED`. The next call tries again.
+    /// Only permanent ones, such as `TOPIC_NOT_FOUND` and `PERMISSION_DENIED`. The next call tries again. `OFFSET_OUT_OF_RANGE`
+    /// (see [`WorkerOptions::on_trimmed`]) lasts until the queue is reset, which takes a new worker.
     pub async fn next(&mut self) -> Result<Job, ClientError> {
         loop {
             if let Some(job) = self.next_batch(1).await?.pop() {
@@ -165,8 +171,29 @@ impl Worker {
             let jobs = self.receive(most, wait).await?;
             self.received.extend(jobs);
         }
+        self.check_trimmed().await?;
         let count = most.min(self.received.len());
         Ok(self.received.drain(..count).collect())
+    }
+
+    /// Applies `on_trimmed`. A worker that fails gives back what it has received.
+    async fn check_trimmed(&mut self) -> Result<(), ClientError> {
+        let count = self.trimmed();
+        if count == 0 || self.options.on_trimmed != OnTrimmed::Fail {
+            return Ok(());
+        }
+        Job::give_back_all(&Vec::from(std::mem::take(&mut self.received))).await;
+        let queue = &self.locks.worker.group;
+        let message =
+            format!("retention or a trim removed {count} unfinished message(s) of queue {queue}");
+        let error = ClientError::local(
+            Code::OutOfRange,
+            "OFFSET_OUT_OF_RANGE",
+            String::new(),
+            Outcome::Refused,
+            "",
+        );
+        Err(error.of_trimmed(count, message))
     }
 
     /// Acknowledges several jobs, with one call for each partition. The results are in the order of `jobs`.

@@ -250,13 +250,30 @@ async fn a_forgotten_member_joins_anew_and_a_fenced_one_ends() {
 }
 
 #[tokio::test]
-async fn trimmed_messages_are_skipped_once_and_counted() {
+async fn trimmed_messages_fail_or_are_skipped_once_and_counted() {
     let (_server, client, log, options, heard) = group_of(1, 9).await;
     {
         let mut log = log.lock().unwrap();
         log.groups.committed.insert(0, (2, String::new()));
         log.start_offset = 6;
     }
+    let mut group = join(&client, &options).await;
+    let Err(GroupError::Read {
+        error: ConsumeError::Call(error),
+        ..
+    }) = group.next().await
+    else {
+        panic!("the default skips");
+    };
+    assert_eq!(error.trimmed(), Some(4));
+    assert!(error.to_string().contains("OnTrimmed::Start"), "{error}");
+    group.close().await.unwrap();
+    assert_eq!(committed(&log, 0), Some(2));
+
+    let options = GroupOptions {
+        on_trimmed: OnTrimmed::Start,
+        ..options
+    };
     let mut group = join(&client, &options).await;
     assert_eq!(offset(&mut group).await, 6);
     assert_eq!(group.skipped(), 4);

@@ -264,7 +264,8 @@ impl Reader<'_> {
         if !self.is_queue() {
             return self.read_to(offset).await;
         }
-        let (topics, options) = ([self.topic.as_str()], WorkerOptions::default());
+        let (topics, mut options) = ([self.topic.as_str()], WorkerOptions::default());
+        options.on_trimmed = imprint_client::OnTrimmed::Start;
         let join = async || {
             self.client
                 .worker(&self.group, &topics, options.clone())

@@ -221,7 +221,7 @@ async fn a_group_whose_messages_were_trimmed_skips_once_and_says_how_many() {
     cluster.imprint_ok(&["topic", "trim", TOPIC, "--before", "30", "--yes"]);
 
     let to_end = [&consume[..], &["--exit-at-end"]].concat();
-    let rest = cluster.imprint(&to_end);
+    let rest = cluster.imprint(&[&to_end[..], &["--on-trimmed", "start"]].concat());
     let talk = String::from_utf8_lossy(&rest.stderr);
     assert_eq!(rest.stdout, lines[30..].concat().as_bytes(), "{talk}");
     assert!(talk.contains("20 offsets were skipped"), "{talk}");

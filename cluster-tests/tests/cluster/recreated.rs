@@ -3,7 +3,10 @@
 use std::process::Command;
 use std::time::Duration;
 
-use imprint_client::{Client, ClientOptions, ConsumerOptions, PollOptions, Position, ReadFrom, v1};
+use imprint_client::{
+    Client, ClientOptions, ConsumeError, ConsumerOptions, PollOptions, Position, ReadFrom,
+    STALE_READ, v1,
+};
 use imprint_cluster_tests::cluster::{Cluster, PATIENCE, binary};
 use imprint_cluster_tests::kafka_batches::call;
 use imprint_cluster_tests::load::{batch_of, payloads_in};
@@ -34,6 +37,10 @@ fn consume(cluster: &Cluster, nodes: &[u64], flags: &str) -> (String, String) {
     let output = command.args(line.split_whitespace()).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (text(output.stdout), text(output.stderr))
+}
+
+fn is_stale_read(error: &ConsumeError) -> bool {
+    matches!(error, ConsumeError::Call(error) if error.reason() == Some(STALE_READ))
 }
 
 async fn create(client: &Client, message: &[u8]) -> v1::Topic {
@@ -72,15 +79,30 @@ async fn split() -> (Cluster, [v1::Topic; 2]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_at_a_node_that_is_cut_off_is_told_that_its_metadata_may_be_stale() {
+async fn a_reader_at_a_node_that_is_cut_off_fails_unless_it_allows_stale_reads() {
     let (cluster, _) = split().await;
-    let (read, _) = eventually!("it warns", consume(&cluster, &[3], ""), |said| said
-        .1
-        .contains(WARNING))
+    for flags in ["", "-e", "--at 3 -e"] {
+        let (read, said) = consume(&cluster, &[3], &format!("--timeout 4s {flags}"));
+        assert_eq!(read, "", "{flags}: {said}");
+        assert!(
+            said.starts_with("error: ") && said.contains("--allow-stale"),
+            "{flags}: {said}"
+        );
+    }
+    let alone = client_of(&cluster, &[3], Duration::from_secs(4));
+    let refused = alone.consumer("t", Default::default()).await.unwrap_err();
+    assert!(is_stale_read(&refused), "{refused}");
+    assert_eq!(consume(&cluster, &[3, 1], "").0, "new\n");
+
+    let (read, _) = eventually!(
+        "it warns",
+        consume(&cluster, &[3], "--allow-stale"),
+        |said| said.1.contains(WARNING)
+    )
     .await;
     assert_eq!(read, "old\n");
     for (node, is_stale) in [(3, true), (1, false)] {
-        let client = client_of(&cluster, &[node], PATIENCE);
+        let client = client_of(&cluster, &[node], PATIENCE).with_stale_reads();
         let mut consumer = client.consumer("t", Default::default()).await.unwrap();
         let fetched = consumer.next().await.unwrap().unwrap();
         assert_eq!(fetched.metadata_may_be_stale(), is_stale, "node {node}");
@@ -89,6 +111,20 @@ async fn a_reader_at_a_node_that_is_cut_off_is_told_that_its_metadata_may_be_sta
     cluster.links.heal();
     eventually!("the warning ends", consume(&cluster, &[3], ""), |said| {
         *said == ("new\n".into(), String::new())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_running_reader_does_not_take_a_cut_off_node_for_an_idle_topic() {
+    let cluster = Cluster::start().await;
+    create(&cluster.client(), b"old").await;
+    let client = client_of(&cluster, &[3], Duration::from_secs(4));
+    let mut consumer = client.consumer("t", Default::default()).await.unwrap();
+    while !consumer.next().await.unwrap().unwrap().has_advanced() {}
+    cluster.links.isolate(3);
+    eventually!("it fails", consumer.next().await.unwrap().err(), |error| {
+        error.as_ref().is_some_and(is_stale_read)
     })
     .await;
 }

@@ -172,7 +172,7 @@ async fn a_reader_learns_what_it_missed() {
     begins_everywhere(&cluster, 7, 10).await;
     let consume =
         |more: &[&str]| cluster.imprint(&[&["consume", TOPIC, "--exit-at-end"], more].concat());
-    let output = consume(&["--from", "2"]);
+    let output = consume(&["--from", "2", "--on-trimmed", "start"]);
     assert!(output.status.success(), "{}", stderr(&output));
     assert_eq!(
         String::from_utf8_lossy(&output.stdout),
@@ -194,9 +194,13 @@ async fn a_reader_learns_what_it_missed() {
         "{}",
         stderr(&output)
     );
-    let output = consume(&["--from", "2", "--on-trimmed", "fail"]);
+    let output = consume(&["--from", "2"]);
     assert_eq!(output.status.code(), Some(1));
-    assert!(stderr(&output).contains("7..10"), "{}", stderr(&output));
+    assert!(
+        stderr(&output).contains("removed 5 unread"),
+        "{}",
+        stderr(&output)
+    );
     for from in ["11", "1000"] {
         let output = consume(&["--from", from]);
         assert_eq!(output.status.code(), Some(1), "{}", stderr(&output));

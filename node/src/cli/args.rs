@@ -320,8 +320,8 @@ bytes, and has `key_error` or `payload_error`.
 
 With `--group`, partitions are assigned among the members of the consumer group, and `--from` applies only to partitions without a \
 committed offset; one that is newer than the group's commits starts at its beginning. A message is processed once it is written to \
-stdout (a stdout closed from the start acts like /dev/null), or once the `--exec` command exits with 0. After a crash, \
-uncommitted messages are redelivered.
+stdout and, if that is a pipe, read from it (a stdout closed from the start acts like /dev/null). With `--exec`, the command must exit \
+with 0, and the same applies to its output. After a crash, uncommitted messages are redelivered.
 
 With `--queue`, any number of workers share the partitions, and each processed message is accepted. An `--exec` command that exits \
 with 65 rejects its message; after any other failure the message is redelivered, up to the queue's limit. `--count` counts accepted \
@@ -406,9 +406,13 @@ pub struct ConsumeArgs {
         conflicts_with_all = ["partition", "to"]
     )]
     pub dead_letter: Option<String>,
-    /// If the requested messages were trimmed: skip to the log start or end with a warning, or fail
-    #[arg(long, value_name = "ACTION", value_enum, ignore_case = true, default_value_t = OnTrimmed::Start)]
+    /// If retention or a trim removed the next messages: fail, or skip to the log start or end with a warning
+    #[arg(long, value_name = "ACTION", value_enum, ignore_case = true, default_value_t = OnTrimmed::Fail)]
     pub on_trimmed: OnTrimmed,
+    /// Also read from a node that is cut off from the controller, which may lack messages or serve a deleted topic; with
+    /// --exit-at-end, name the node with --at
+    #[arg(long)]
+    pub allow_stale: bool,
     /// Output template for each message
     #[arg(long, short = 'f', value_name = "TEMPLATE")]
     pub format: Option<String>,

@@ -104,10 +104,9 @@ pub enum CliError {
         "{0} message(s) were dropped at the delivery limit; `imprint group configure --dead-letter` keeps such messages"
     )]
     Dropped(u64),
-    #[error(
-        "{0} unfinished message(s) of the queue were removed by retention or a trim; `imprint group reset` clears this count, and also forgets which later messages are finished"
-    )]
-    Trimmed(u64),
+    /// Messages were removed before `consume` got to them.
+    #[error("{0}")]
+    Trimmed(String),
     /// A server refused one item of a call.
     #[error("{message} (reason {reason})")]
     Refused {
@@ -231,7 +230,8 @@ impl CliError {
         lines
     }
 
-    fn call(&self) -> Option<&ClientError> {
+    /// The call that failed, if that is the cause.
+    pub fn call(&self) -> Option<&ClientError> {
         match self {
             CliError::Call(error)
             | CliError::Produce(ProduceError::Call(error))
@@ -255,11 +255,16 @@ impl CliError {
         if let CliError::Declined = self {
             return vec!["nothing was changed; --yes skips the confirmation".to_owned()];
         }
+        if let CliError::Trimmed(_) = self {
+            return vec![
+                "--on-trimmed start skips them, and goes on with the oldest message that is left"
+                    .to_owned(),
+            ];
+        }
         let mut hints = self.call().map(call_hints).unwrap_or_default();
         if let (CliError::Group(_), Some(_)) = (self, self.call().and_then(ClientError::offsets)) {
             return vec![
-                "`imprint group seek` resets committed offsets, and --from applies where there are none; \
-                 --on-trimmed start skips messages that were trimmed"
+                "`imprint group seek` resets committed offsets, and --from applies where there are none"
                     .to_owned(),
             ];
         }
@@ -359,6 +364,9 @@ pub fn reason_hint(reason: &str, server: &str) -> Option<String> {
         }
         imprint_client::TLS_FAILED => {
             "a secured cluster needs --tls-ca with its CA certificate, or a --context, and a server name that its certificates list"
+        }
+        imprint_client::STALE_READ => {
+            "list more nodes with --server, or see `imprint cluster status`; `consume --allow-stale` reads what this node has"
         }
         "UNAUTHENTICATED" => "log in with --context, --user, --token-file or --tls-cert",
         "PERMISSION_DENIED" => "an administrator grants rights with `imprint acl`",

@@ -40,17 +40,17 @@ pub fn write_data(out: &mut impl Write, data: &[u8]) -> io::Result<()> {
 pub async fn stdout_closed() -> CliError {
     loop {
         tokio::time::sleep(LOOK_AT_STDOUT_EVERY).await;
-        let stdout = io::stdout();
-        let mut watched = [PollFd::new(&stdout, PollFlags::empty())];
-        let looked = poll(&mut watched, Some(&Timespec::default()));
-        if looked.is_ok()
-            && watched[0]
-                .revents()
-                .intersects(PollFlags::ERR | PollFlags::HUP)
-        {
+        if is_reader_gone(&io::stdout()) {
             return CliError::Io(io::ErrorKind::BrokenPipe.into());
         }
     }
+}
+
+/// Whether the other end of a pipe, socket or terminal is closed.
+pub fn is_reader_gone(out: &impl AsFd) -> bool {
+    let mut watched = [PollFd::new(out, PollFlags::empty())];
+    let looked = poll(&mut watched, Some(&Timespec::default()));
+    looked.is_ok() && (watched[0].revents()).intersects(PollFlags::ERR | PollFlags::HUP)
 }
 
 /// Writes one escaped line to stderr, ignoring errors.

@@ -1,6 +1,7 @@
 //! Everyday commands against real nodes.
 
 mod apply;
+mod consuming;
 mod exec;
 mod habits;
 mod json_input;
@@ -227,11 +228,15 @@ fn a_range_that_was_trimmed_is_reported() {
     live.pipe("produce t", &"m\n".repeat(10));
     live.ok("topic trim t --before 7 -y");
     for to in [4, 7] {
-        let output = live.run(&format!("consume t --to {to} --on-trimmed fail"), "");
-        assert_reports(&output, 1, "--from start begins at 7");
+        let output = live.run(&format!("consume t --to {to}"), "");
+        assert_reports(&output, 1, &format!("removed {to} unread offset(s)"));
     }
-    assert_reports(&live.run("consume t --to 4", ""), 0, "starts at offset 7");
-    assert_eq!(live.ok("consume t --to 8 --on-trimmed fail -f %o"), "7");
+    assert_reports(
+        &live.run("consume t --to 4 --on-trimmed start", ""),
+        0,
+        "starts at offset 7",
+    );
+    assert_eq!(live.ok("consume t --to 8 -f %o"), "7");
 }
 
 #[test]

@@ -351,6 +351,30 @@ async fn a_stuck_job_is_released_until_it_is_exhausted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_worker_fails_after_a_trim_of_unfinished_jobs_unless_it_may_skip() {
+    let broker = with_messages(1, &["a", "b", "c", "d"]).await;
+    let client = &broker.client;
+    let mut strict = worker(client).await;
+    next(&mut strict).await.accept().await.unwrap();
+    strict.close().await.unwrap();
+    let trim = TrimTopic {
+        topic: "t".into(),
+        partitions: Vec::new(),
+        before: Position::Offset(3),
+        dry_run: false,
+    };
+    client.admin().trim_topic(trim).await.unwrap();
+    let mut strict = worker(client).await;
+    assert_eq!(strict.next().await.unwrap_err().trimmed(), Some(2));
+
+    let mut options = WorkerOptions::default();
+    options.on_trimmed = OnTrimmed::Start;
+    let mut skipping = client.worker("q", &["t"], options).await.unwrap();
+    let job = next(&mut skipping).await;
+    assert_eq!((job.text(), job.deliveries), (Some("d"), 1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_native_worker_gets_no_aborted_message() {
     let broker = with_topics(&["t"]).await;
     let client = &broker.client;

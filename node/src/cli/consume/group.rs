@@ -1,10 +1,11 @@
 //! `imprint consume --group`: consumes as a member of a consumer group, and commits offsets.
 //!
-//! What counts as finished? What has left this process: messages are written and flushed, and only then
-//! the next ones are asked for. With `--exec`, what its command has handled.
+//! What counts as finished? What has reached stdout's reader: only then are the next messages asked for. With `--exec`, what its
+//! command has handled, once the command's output has reached the reader.
 
 use super::exec::{Failure, HANDLING_MARGIN, Handler};
 use super::range;
+use super::sink::Sink;
 use super::write::Style;
 use crate::cli::args::ConsumeArgs;
 use crate::cli::context::{Context, interrupted};
@@ -24,7 +25,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Messages written before they are flushed.
-const AT_ONCE: usize = 4096;
+const AT_ONCE: u64 = 4096;
 /// Between two looks whether the end is reached, while nothing comes.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Between two questions how far other members are.
@@ -99,7 +100,7 @@ pub(super) async fn run(
     args: &ConsumeArgs,
     group: &str,
     style: &Style,
-    out: &mut impl Write,
+    out: &mut Sink<'_>,
 ) -> Result<(), CliError> {
     if let Some(topic) = &args.dead_letter
         && args.topics.contains(topic)
@@ -127,22 +128,76 @@ pub(super) async fn run(
     if let Some(limits) = &limits {
         reader.stop_at(limits.iter().flat_map(Ends::by_partition));
     }
+    let mut member = Member {
+        reader,
+        batch: Vec::new(),
+    };
     let ended = tokio::select! {
-        ended = copy(&mut reader, args, ends.as_deref(), handler.as_mut(), style, &reporter, out) => ended,
+        ended = copy(&mut member, args, ends.as_deref(), handler.as_mut(), style, &reporter, out) => ended,
         ended = interrupted() => Err(ended),
         ended = stdout_closed() => Err(ended),
     };
     if let Some(handler) = &mut handler {
         handler.stop().await;
     }
-    let closed = reader.close().await.map_err(CliError::from);
+    let closed = member.close(out).await.map_err(CliError::from);
     if let (Err(_), Err(closed)) = (&ended, &closed) {
         say(&format!(
             "warning: {}; messages processed since the last commit will be redelivered",
             with_causes(closed)
         ));
     }
+    if let Err(error) = &ended
+        && error.call().is_some_and(|call| call.trimmed().is_some())
+        && let Ok(Some(total)) = describe_trimmed(&context.client, group, &topics).await
+    {
+        return Err(CliError::Trimmed(total));
+    }
     ended.and(closed)
+}
+
+/// What the group has missed in all its partitions, since reading fails at the first. `None` if the committed offsets show nothing.
+async fn describe_trimmed(
+    client: &Client,
+    group: &str,
+    topics: &[&str],
+) -> Result<Option<String>, CliError> {
+    let mut starts = BTreeMap::new();
+    for topic in topics {
+        for log in client.offsets(topic, &[], None).await? {
+            starts.insert(TopicPartition::new(topic, log.partition), log.start_offset);
+        }
+    }
+    let names = Vec::from_iter(starts.keys().cloned());
+    let (mut count, mut partitions) = (0, 0);
+    for committed in client.groups().committed(group, &names).await? {
+        let start = starts.get(&TopicPartition::new(&committed.topic, committed.partition));
+        let missed = start.map_or(0, |start| start.saturating_sub(committed.next_offset));
+        count += missed;
+        partitions += u32::from(missed > 0);
+    }
+    Ok((count > 0).then(|| {
+        format!("retention or a trim removed {count} offset(s) in {partitions} partition(s) before group {group} had read them")
+    }))
+}
+
+struct Member {
+    reader: GroupConsumer,
+    /// Delivered, and not yet finished. All are of one partition.
+    batch: Vec<Received>,
+}
+
+impl Member {
+    /// Commits what has reached stdout's reader, and leaves the group.
+    async fn close(mut self, out: &mut Sink<'_>) -> Result<(), GroupError> {
+        let taken = out.messages_taken().await;
+        match self.batch.get(taken) {
+            _ if taken == 0 => {}
+            Some(unread) => self.reader.abandon(unread),
+            None => self.reader.done(),
+        }
+        self.reader.close().await
+    }
 }
 
 /// Where the topics end now; `None` without `--exit-at-end`.
@@ -184,13 +239,13 @@ fn options(args: &ConsumeArgs, events: Arc<Reporter>) -> GroupOptions {
 }
 
 async fn copy(
-    reader: &mut GroupConsumer,
+    Member { reader, batch }: &mut Member,
     args: &ConsumeArgs,
     ends: Option<&[Ends<'_>]>,
     mut handler: Option<&mut Handler<'_>>,
     style: &Style,
     reporter: &Reporter,
-    out: &mut impl Write,
+    out: &mut Sink<'_>,
 ) -> Result<(), CliError> {
     let (wanted, mut handled_count) = (args.count.unwrap_or(u64::MAX), 0);
     loop {
@@ -202,9 +257,9 @@ async fn copy(
         }
         let most = match handler {
             Some(_) => 1,
-            None => usize::try_from(left).unwrap_or(AT_ONCE).min(AT_ONCE),
+            None => out.batch_size(left.min(AT_ONCE)),
         };
-        let batch = match (ends, args.count) {
+        *batch = match (ends, args.count) {
             (Some(ends), _) => match next(reader, most, ends).await? {
                 Some(batch) => batch,
                 None => return Ok(()),
@@ -215,7 +270,7 @@ async fn copy(
         if batch.is_empty() {
             continue;
         }
-        for message in &batch {
+        for message in &*batch {
             let handled = match &mut handler {
                 Some(handler) => handler.handle(message, reader.lost(), out).await?,
                 None => write(style, message, out).await.map(Ok)?,
@@ -227,11 +282,13 @@ async fn copy(
                     why => reader.failed(message, &why.to_string()),
                 }
             } else {
+                out.end_message();
                 handled_count += 1;
             }
         }
-        out.flush()?;
+        out.hand_over().await?;
         reader.done();
+        batch.clear();
     }
 }
 

@@ -4,7 +4,7 @@
 //! slow reader, which is what holds the tasks back: they fetch only as far ahead as their bound.
 //!
 //! `group` is the same as a member of a group, `queue` as a worker of a queue, `write` how a message is
-//! written, `range` where reading ends.
+//! written, `sink` when it has reached its reader, `range` where reading ends.
 
 mod decode;
 mod exec;
@@ -12,6 +12,7 @@ mod group;
 mod job;
 mod queue;
 mod range;
+mod sink;
 mod write;
 
 use super::args::{ConsumeArgs, Format, Isolation, OnTrimmed};
@@ -21,6 +22,7 @@ use super::output::{self, say};
 use super::time::{StartAt, now_micros};
 use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt, stream::SelectAll};
 use imprint_client::{ConsumeError, ConsumerOptions, Fetched, ReadOptions};
+use sink::Sink;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{BufWriter, Write};
@@ -34,10 +36,13 @@ const THROTTLED_AFTER: Duration = Duration::from_secs(3);
 
 /// Consumes until the end asked for, an error, or Ctrl-C.
 pub async fn run(context: &Context, mut args: ConsumeArgs) -> Result<(), CliError> {
-    let client = context.client.with_isolation(match args.isolation {
+    let mut client = context.client.with_isolation(match args.isolation {
         Isolation::Committed => imprint_client::Isolation::Committed,
         Isolation::Uncommitted => imprint_client::Isolation::Uncommitted,
     });
+    if args.allow_stale {
+        client = client.with_stale_reads();
+    }
     let context = &Context {
         client,
         ..context.clone()
@@ -54,8 +59,12 @@ pub async fn run(context: &Context, mut args: ConsumeArgs) -> Result<(), CliErro
     let mut out = output::bulk_stdout()?;
     end_when_stuck();
     let ended = match (&args.group, &args.queue) {
-        (Some(group), _) => group::run(context, &args, group, &style, &mut out).await,
-        (None, Some(queue)) => queue::run(context, &args, queue, &style, &mut out).await,
+        (Some(group), _) => {
+            group::run(context, &args, group, &style, &mut Sink::new(&mut out)?).await
+        }
+        (None, Some(queue)) => {
+            queue::run(context, &args, queue, &style, &mut Sink::new(&mut out)?).await
+        }
         (None, None) => tokio::select! {
             ended = copy(context, &args, &style, &mut out) => ended,
             ended = interrupted() => Err(ended),
@@ -69,7 +78,15 @@ pub async fn run(context: &Context, mut args: ConsumeArgs) -> Result<(), CliErro
             let _ = out.into_parts();
             Ok(())
         }
-        other => other,
+        other => other.map_err(name_trimmed),
+    }
+}
+
+/// Has an error about removed messages name the flag that skips them, instead of the client's option.
+fn name_trimmed(error: CliError) -> CliError {
+    match error.call().filter(|call| call.trimmed().is_some()) {
+        Some(call) => CliError::Trimmed(call.message().to_owned()),
+        None => error,
     }
 }
 
@@ -147,7 +164,7 @@ async fn options(
     let mut reading = reading(args);
     reading.buffer_bytes /= u32::try_from(args.topics.len()).unwrap_or(u32::MAX);
     let options = ConsumerOptions {
-        // A partition that was added since has no end, and would be read for ever.
+        // With an end, a partition that was added since has none, and would be read for ever.
         partitions: match found.until.is_empty() {
             true => args.partitions.numbers(),
             false => found.until.keys().copied().collect(),

@@ -1,10 +1,11 @@
 //! `imprint consume --queue`: takes messages from a work queue, and acknowledges each.
 //!
-//! A message is accepted once it is written and flushed, or once its `--exec` command has exited with 0. A signal ends a wait or a
-//! command, but never an acknowledgement. That also takes the next messages, which are given back if the worker ends first.
+//! A message is accepted once it has reached stdout's reader, or the output of an `--exec` command that exited with 0 has. A signal ends a
+//! wait or a command, but never an acknowledgement. That also takes the next messages, which are given back if the worker ends first.
 
 use super::exec::{Failure, HANDLING_MARGIN, Handler};
 use super::range;
+use super::sink::Sink;
 use super::write::Style;
 use crate::cli::args::{ConsumeArgs, OnTrimmed};
 use crate::cli::context::{Context, interrupted};
@@ -14,6 +15,7 @@ use futures_util::{FutureExt, StreamExt, future::LocalBoxFuture, stream};
 use imprint_client::{Job, Queues, Received, TopicPartition, Verdict, Worker, WorkerOptions, v1};
 use imprint_raft::causes::with_causes;
 use std::collections::BTreeMap;
+use std::convert::identity;
 use std::io::Write;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -36,7 +38,7 @@ pub(super) async fn run(
     args: &ConsumeArgs,
     queue: &str,
     style: &Style,
-    out: &mut impl Write,
+    out: &mut Sink<'_>,
 ) -> Result<(), CliError> {
     if matches!(args.on_trimmed, OnTrimmed::End) {
         let problem =
@@ -51,6 +53,7 @@ pub(super) async fn run(
     let ends = stop.or(Ends::find(context, args, queue)).await??;
     let topics = Vec::from_iter(args.topics.iter().map(String::as_str));
     let mut options = WorkerOptions::default();
+    options.on_trimmed = super::on_trimmed(args);
     options.max_handling = (args.exec_timeout)
         .saturating_add(args.retry_after.unwrap_or(RETRY_AFTER))
         .saturating_add(HANDLING_MARGIN);
@@ -111,25 +114,18 @@ impl Session<'_> {
         mut handler: Option<&mut Handler<'_>>,
         mut ends: Option<Ends<'_>>,
         style: &Style,
-        out: &mut impl Write,
+        out: &mut Sink<'_>,
     ) -> Result<(), CliError> {
         let mut left = self.args.count.unwrap_or(u64::MAX);
         while left > 0 {
-            let most = if handler.is_some() {
-                1
-            } else {
-                left.min(AT_ONCE)
-            };
+            let at_once = if handler.is_some() { 1 } else { AT_ONCE };
             let wait = ends.as_mut().map_or(LONG_POLL, |ends| {
                 std::mem::replace(&mut ends.next_check, SHORT_POLL)
             });
-            let jobs = self.receive(most as usize, wait).await?;
-            if let Err(error) = self.check_trimmed(self.worker.trimmed()) {
-                // If this fails, closing the worker releases them.
-                let calls = stream::iter(jobs).map(Job::give_back);
-                calls.buffer_unordered(GIVE_BACK_AT_ONCE).count().await;
-                return Err(error);
-            }
+            let jobs = self
+                .receive(out.batch_size(left.min(at_once)), wait)
+                .await?;
+            self.check_trimmed(self.worker.trimmed())?;
             // With a busy producer, there is always another message.
             let may_be_done = ends
                 .as_ref()
@@ -137,7 +133,7 @@ impl Session<'_> {
             // How many to take with the acknowledgement of these.
             let next = match may_be_done {
                 true => 0,
-                false => (left - jobs.len() as u64).min(most) as usize,
+                false => (left - jobs.len() as u64).min(at_once),
             };
             match &mut handler {
                 Some(handler) => {
@@ -173,8 +169,8 @@ impl Session<'_> {
         if count > self.trimmed {
             self.trimmed = count;
             match self.args.on_trimmed {
-                OnTrimmed::Fail => return Err(CliError::Trimmed(count)),
-                _ => say(&format!("warning: {}", CliError::Trimmed(count))),
+                OnTrimmed::Fail => return Err(trimmed_error(count)),
+                _ => say(&format!("warning: {}", trimmed_error(count))),
             }
         }
         Ok(())
@@ -191,7 +187,10 @@ impl Session<'_> {
                     say(&format!("warning: {}; retrying", with_causes(&error)));
                     self.stop.or(sleep(PAUSE_AFTER_FAILURE)).await?;
                 }
-                jobs => return Ok(jobs?),
+                Err(error) => {
+                    return Err(error.trimmed().map_or_else(|| error.into(), trimmed_error));
+                }
+                Ok(jobs) => return Ok(jobs),
             }
         }
     }
@@ -199,20 +198,43 @@ impl Session<'_> {
     async fn print(
         &mut self,
         jobs: Vec<Job>,
-        next: usize,
+        next: u64,
         style: &Style,
-        out: &mut impl Write,
+        out: &mut Sink<'_>,
     ) -> Result<(), CliError> {
-        for job in &jobs {
-            let TopicPartition { topic, partition } = &job.partition;
-            let more = [("deliveries", job.deliveries.into())];
-            style
-                .write(out, (topic, *partition), &job.record(), &more)
-                .await?;
+        let print = async {
+            for job in &jobs {
+                let TopicPartition { topic, partition } = &job.partition;
+                let more = [("deliveries", job.deliveries.into())];
+                style
+                    .write(out, (topic, *partition), &job.record(), &more)
+                    .await?;
+                out.end_message();
+            }
+            out.hand_over().await
+        };
+        let printed = self.stop.or(print).await.and_then(identity);
+        self.accept_taken(jobs, printed, next, out).await
+    }
+
+    /// Accepts the messages that have reached stdout's reader. If that is not all, the others are given back.
+    async fn accept_taken(
+        &mut self,
+        mut jobs: Vec<Job>,
+        handed_over: Result<(), CliError>,
+        mut next: u64,
+        out: &mut Sink<'_>,
+    ) -> Result<(), CliError> {
+        let mut unread = Vec::new();
+        if handed_over.is_err() {
+            (unread, next) = (jobs.split_off(out.messages_taken().await), 0);
         }
-        out.flush()?;
-        self.acknowledge(jobs, Verdict::Accept, next).await;
-        Ok(())
+        self.acknowledge(jobs, Verdict::Accept, out.batch_size(next))
+            .await;
+        // If this fails, closing the worker releases them.
+        let calls = stream::iter(unread).map(Job::give_back);
+        calls.buffer_unordered(GIVE_BACK_AT_ONCE).count().await;
+        handed_over
     }
 
     /// Whether the message was accepted or rejected.
@@ -220,8 +242,8 @@ impl Session<'_> {
         &mut self,
         handler: &mut Handler<'_>,
         job: Job,
-        next: usize,
-        out: &mut impl Write,
+        next: u64,
+        out: &mut Sink<'_>,
     ) -> Result<bool, CliError> {
         let handled = self.stop.or(handler.handle(&job, job.lost(), out)).await;
         // Before the job is dropped, which lets another worker have the message.
@@ -243,12 +265,21 @@ impl Session<'_> {
             }
             handled => handled?,
         };
-        out.flush()?;
-        let verdict = match handled {
-            Ok(()) => Verdict::Accept,
+        // Before a signal can end the hand-over, which meets a failure again.
+        let flushed = out.flush();
+        if handled.is_err() {
+            flushed?;
+        }
+        match handled {
+            Ok(()) => {
+                out.end_message();
+                let handed_over = self.stop.or(out.hand_over()).await.and_then(identity);
+                self.accept_taken(vec![job], handed_over, next, out).await?;
+            }
             Err(Failure::Exit(status)) if status.code() == Some(REJECT_STATUS) => {
                 warn_of_failure(&job, Verdict::Reject, "rejected by the command");
-                Verdict::Reject
+                self.acknowledge(vec![job], Verdict::Reject, out.batch_size(next))
+                    .await;
             }
             Err(Failure::Lost) => {
                 warn(
@@ -267,8 +298,7 @@ impl Session<'_> {
                 }
                 return Ok(false);
             }
-        };
-        self.acknowledge(vec![job], verdict, next).await;
+        }
         Ok(true)
     }
 
@@ -285,6 +315,12 @@ impl Session<'_> {
             ));
         }
     }
+}
+
+fn trimmed_error(count: u64) -> CliError {
+    CliError::Trimmed(format!(
+        "{count} unfinished message(s) of the queue were removed by retention or a trim; `imprint group reset` clears this count, and also forgets which later messages are finished"
+    ))
 }
 
 fn warn_of_failure(job: &Job, verdict: Verdict, what: &str) {

@@ -5,7 +5,7 @@ use super::super::context::Context;
 use super::super::exit::CliError;
 use super::super::output::say;
 use super::super::time::{StartAt, now_micros};
-use imprint_client::{Client, Position, ReadFrom, v1::PartitionOffsets};
+use imprint_client::{Position, ReadFrom, v1::PartitionOffsets};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -52,7 +52,7 @@ pub(super) async fn find(
         false => Ends::default(),
     };
     if let Some(node) = named {
-        wait_for(context, topic, node, &ends).await?;
+        wait_for(context, args, topic, node, &ends).await?;
     }
     if !has_end {
         return Ok(Found::default());
@@ -84,7 +84,13 @@ fn needs_ends(args: &ConsumeArgs) -> bool {
     args.exit_at_end || matches!(args.to, Some(StartAt::End | StartAt::Last(_)))
 }
 
-async fn wait_for(context: &Context, topic: &str, node: u64, ends: &Ends) -> Result<(), CliError> {
+async fn wait_for(
+    context: &Context,
+    args: &ConsumeArgs,
+    topic: &str,
+    node: u64,
+    ends: &Ends,
+) -> Result<(), CliError> {
     let partitions: Vec<u32> = ends.offsets.keys().copied().collect();
     let patience = Instant::now() + context.client.options().deadline;
     loop {
@@ -98,10 +104,16 @@ async fn wait_for(context: &Context, topic: &str, node: u64, ends: &Ends) -> Res
             return Ok(());
         };
         if Instant::now() >= patience {
-            say(&format!(
-                "warning: node {node} lags: its partition {} ends at offset {} for now",
+            let lag = format!(
+                "node {node} lags: its partition {} ends at offset {} for now",
                 behind.partition, behind.commit_offset
-            ));
+            );
+            if !args.allow_stale {
+                return Err(CliError::NotInTime(format!(
+                    "{lag}; --allow-stale reads it anyway"
+                )));
+            }
+            say(&format!("warning: {lag}"));
             return Ok(());
         }
         tokio::time::sleep(LOOK_AGAIN_AFTER).await;
@@ -160,13 +172,15 @@ async fn trimmed_ranges(
         .collect())
 }
 
+/// The partitions to read. The lookup comes first in any case, so that no range is taken from a server with a deleted topic.
 async fn partitions(
     context: &Context,
     args: &ConsumeArgs,
     topic: &str,
 ) -> Result<Vec<u32>, CliError> {
+    let topic = context.client.topic_to_read(topic).await?;
     match args.partitions.numbers().as_slice() {
-        [] => all_partitions(&context.client, topic).await,
+        [] => Ok(topic.partitions.iter().map(|one| one.index).collect()),
         chosen => Ok(chosen.to_vec()),
     }
 }
@@ -246,13 +260,4 @@ async fn ends(
             .collect(),
         unconfirmed_at: Some(node),
     })
-}
-
-async fn all_partitions(client: &Client, topic: &str) -> Result<Vec<u32>, CliError> {
-    let topic = client.admin().get_topic(topic).await?;
-    Ok(topic
-        .partitions
-        .iter()
-        .map(|partition| partition.index)
-        .collect())
 }

@@ -247,28 +247,20 @@ fn a_bad_duration_is_refused_with_its_limits() {
 }
 
 #[test]
-fn trimmed_messages_warn_or_fail_until_the_queue_is_reset() {
+fn trimmed_messages_fail_or_warn_until_the_queue_is_reset() {
     let live = with_messages("a\nb\nc\nd\n");
-    live.ok("consume t --queue q -n 1 --on-trimmed fail");
+    live.ok("consume t --queue q -n 1");
     live.ok("topic trim t --before 3 -y");
     let text = "2 unfinished message(s)";
     assert!(live.ok("group describe q").contains(text));
-    assert_reports(
-        &live.run("consume t --queue q --on-trimmed fail", ""),
-        1,
-        text,
-    );
-    let output = live.run("consume t --queue q -e", "");
+    assert_reports(&live.run("consume t --queue q", ""), 1, text);
+    let output = live.run("consume t --queue q -e --on-trimmed start", "");
     assert_reports(&output, 0, text);
     assert_eq!(output.stdout, b"d\n");
     assert_eq!(live.json("group describe q")["redeliveries"], 0);
-    assert_reports(
-        &live.run("consume t --queue q -e --on-trimmed fail", ""),
-        1,
-        text,
-    );
+    assert_reports(&live.run("consume t --queue q -e", ""), 1, text);
     live.ok("group reset q t --to end -y");
-    live.ok("consume t --queue q -e --on-trimmed fail");
+    live.ok("consume t --queue q -e");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use imprint_client::{GroupError, GroupOptions, TopicPartition, v1};
+use imprint_client::{GroupError, GroupOptions, OnTrimmed, TopicPartition, v1};
 
 use super::readers::check_read_error;
 use super::{Actor, sleep};
@@ -49,6 +49,7 @@ async fn session(actor: &Actor, check: fn(&Log, u64)) -> Result<(), GroupError> 
         commit_every: Some(Duration::from_millis(500)),
         session_timeout: Duration::from_secs(2),
         name: Some(actor.to_string()),
+        on_trimmed: OnTrimmed::Start,
         ..GroupOptions::default()
     };
     let mut consumer = actor

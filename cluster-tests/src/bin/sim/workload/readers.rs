@@ -116,8 +116,9 @@ pub async fn consume(actor: &Actor) {
     options.reading.from = actor
         .rng
         .pick(&[ReadFrom::Any, ReadFrom::Leader, ReadFrom::Nearest]);
+    let client = actor.client.with_stale_reads();
     while actor.next_turn(1..500).await {
-        match actor.client.consumer(&topic, options.clone()).await {
+        match client.consumer(&topic, options.clone()).await {
             Ok(consumer) => follow(actor, &topic, consumer).await,
             Err(error) => check_read_error(actor, &error),
         }

@@ -217,7 +217,8 @@ impl<'a> Reader<'a> {
                     ..ConsumerOptions::default()
                 };
                 options.reading.from = actor.rng.pick(&[ReadFrom::Any, ReadFrom::Nearest]);
-                let opened = actor.client.consumer(&partition.topic, options).await;
+                let client = actor.client.with_stale_reads();
+                let opened = client.consumer(&partition.topic, options).await;
                 opened.inspect_err(failed).ok()?
             }
         };

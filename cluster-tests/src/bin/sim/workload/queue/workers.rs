@@ -86,6 +86,7 @@ pub async fn use_library(actor: &Actor, lock: Millis) {
     let topics = Vec::from_iter(topics.iter().map(String::as_str));
     let mut options = WorkerOptions::default();
     options.name = Some(actor.to_string());
+    options.on_trimmed = imprint_client::OnTrimmed::Start;
     options.max_handling = Duration::from_millis(lock * 3 / 2);
     loop {
         actor.next_turn(1..300).await;

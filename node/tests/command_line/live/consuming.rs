@@ -1,0 +1,112 @@
+//! `consume` skips nothing unasked: trimmed messages, added partitions, and pipes.
+
+use super::process::{PATIENCE, Process};
+use super::*;
+use imprint_corpus::eventually;
+
+const MEMBERS: [&str; 2] = ["--group g", "--queue q"];
+
+fn numbers(range: std::ops::Range<u32>) -> String {
+    range.map(|number| format!("{number}\n")).collect()
+}
+
+fn with_numbers(count: u32) -> Live {
+    let live = Live::start(1);
+    live.ok("topic create t");
+    live.pipe("produce t", &numbers(0..count));
+    live
+}
+
+#[test]
+fn a_group_that_was_passed_by_a_trim_fails_until_it_is_told_to_skip() {
+    let live = Live::start(1);
+    live.ok("topic create t -p 2");
+    live.ok("group seek g t --to 0 -y");
+    for partition in 0..2 {
+        live.pipe(&format!("produce t -p {partition}"), &numbers(0..10));
+        live.ok(&format!("topic trim t -p {partition} --before 9 -y"));
+    }
+    for _ in 0..2 {
+        let output = live.run("consume t -g g -e", "");
+        assert_reports(&output, 1, "removed 18 offset(s) in 2 partition(s)");
+        assert_reports(&output, 1, "--on-trimmed start");
+        assert_eq!(output.stdout, b"");
+    }
+    assert_eq!(live.ok("consume t -g g -e --on-trimmed start"), "9\n9\n");
+    assert_eq!(live.ok("consume t -g g -e"), "");
+}
+
+#[test]
+fn a_trimmed_position_fails_without_a_group_too() {
+    let live = with_numbers(10);
+    live.ok("topic trim t --before 7 -y");
+    let output = live.run("consume t --from 2", "");
+    assert_reports(&output, 1, "removed 5 unread offset(s) of t/0");
+    assert_reports(&output, 1, "--on-trimmed start");
+    assert!(!stderr(&output).contains("OnTrimmed"));
+    assert_eq!(live.ok("consume t -e"), numbers(7..10));
+}
+
+#[test]
+fn an_added_partition_is_read_from_its_beginning() {
+    let live = with_numbers(1);
+    let spawn = |line| Process::spawn(&mut live.command(line));
+    let (mut all, chosen) = (spawn("consume t --from -1 -n 51"), spawn("consume t -p 0"));
+    let shows = |process: &Process, expected: &str| {
+        eventually!(
+            blocking,
+            within = PATIENCE,
+            "the messages are written",
+            process.stdout(),
+            |stdout| *stdout == expected
+        )
+    };
+    shows(&all, "0\n");
+    shows(&chosen, "0\n");
+    live.ok("topic add-partitions t --total 2");
+    live.pipe("produce t -p 1", &numbers(1..51));
+    assert_eq!((all.wait(), all.stdout()), (Some(0), numbers(0..51)));
+    live.pipe("produce t -p 0", "last\n");
+    shows(&chosen, "0\nlast\n");
+}
+
+#[test]
+fn only_what_has_left_the_pipe_is_finished() {
+    let live = with_numbers(1000);
+    for member in MEMBERS {
+        let mut taken = String::new();
+        for (flags, reader) in [
+            // It reads ahead, so it must not be given more.
+            ("", "head -1"),
+            ("-e", "{ read -r line; echo $line; sleep 0.3; }"),
+            // It leaves in the middle of a batch.
+            ("", "for _ in {1..100}; do read -r line; echo $line; done"),
+            (
+                "--exec 'cat; echo'",
+                "{ read -r line; echo $line; sleep 0.3; }",
+            ),
+            ("-n 5", "sleep 0.5"),
+        ] {
+            taken += &live.shell(&format!("imprint consume t {member} {flags} | {reader}"));
+        }
+        assert_eq!(taken, numbers(0..103), "{member}");
+        let rest = live.ok(&format!("consume t {member} -e"));
+        assert_eq!(rest, numbers(103..1000), "{member}");
+    }
+    assert_eq!(live.json("group describe q")["redeliveries"], 0);
+}
+
+#[test]
+fn a_signal_finishes_nothing_that_is_still_in_the_pipe() {
+    let live = with_numbers(3);
+    for member in MEMBERS {
+        let (mut reader, writer) = std::io::pipe().unwrap();
+        let line = format!("consume t {member}");
+        let mut child = live.command(&line).stdout(writer).spawn().unwrap();
+        // The first message, and half of the second.
+        reader.read_exact(&mut [0; 3]).unwrap();
+        kill("TERM", child.id());
+        assert_eq!(child.wait().unwrap().code(), Some(143));
+        assert_eq!(live.ok(&format!("{line} -e")), "1\n2\n", "{member}");
+    }
+}

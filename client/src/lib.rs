@@ -105,7 +105,7 @@ pub use error::{
 };
 pub use group::{
     DeadLetters, GroupConsumer, GroupError, GroupEvents, GroupOptions, Groups, Received, Revoked,
-    SeekGroup,
+    SeekGroup, ShiftGroup,
 };
 pub use mirrors::Mirrors;
 pub use options::{ClientOptions, Isolation, RetryUnknown};

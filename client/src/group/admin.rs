@@ -1,6 +1,6 @@
 //! The consumer group RPCs, used both by operators and by group members.
 //!
-//! Any node serves them, and all are safe to retry.
+//! Any node serves them, and all but a shift are safe to retry.
 
 use crate::client::{Client, Position};
 use crate::error::{ClientError, Outcome};
@@ -34,6 +34,21 @@ pub struct SeekGroup {
     pub partitions: Vec<u32>,
     /// The new position in each of the partitions.
     pub to: Position,
+    /// Report the result without changing anything.
+    pub dry_run: bool,
+}
+
+/// A move of a consumer group's offsets, or of a queue's start, relative to where they are.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ShiftGroup {
+    /// The consumer group's or queue's name.
+    pub group: String,
+    /// The topic whose offsets move.
+    pub topic: String,
+    /// Partitions; empty: all of the topic's.
+    pub partitions: Vec<u32>,
+    /// The number of offsets to skip in each of the partitions, or to replay if negative.
+    pub by: i64,
     /// Report the result without changing anything.
     pub dry_run: bool,
 }
@@ -80,7 +95,8 @@ impl Groups {
     /// owns is refused.
     ///
     /// # Errors
-    /// `TOPIC_NOT_FOUND`, `GROUP_LIMIT`, or one of the [common errors](ClientError#common-errors). With [`Outcome::Unknown`]
+    /// `TOPIC_NOT_FOUND`, `GROUP_LIMIT`, `UNSTABLE_OFFSETS` (transient) while an open transaction has offsets in one of the
+    /// partitions, or one of the [common errors](ClientError#common-errors). With [`Outcome::Unknown`]
     /// the offsets may have been reset. Also check each result's `reason`: a refused partition does not fail the call.
     pub async fn seek(&self, seek: SeekGroup) -> Result<Vec<v1::SeekResult>, ClientError> {
         self.seek_by(seek, false).await
@@ -102,21 +118,35 @@ impl Groups {
         seek: SeekGroup,
         by_record_time: bool,
     ) -> Result<Vec<v1::SeekResult>, ClientError> {
-        let named = |partition: &u32| v1::TopicPartition {
-            topic: seek.topic.clone(),
-            partition: *partition,
-            ..v1::TopicPartition::default()
-        };
         let request = v1::SeekGroupRequest {
-            partitions: seek.partitions.iter().map(named).collect(),
+            partitions: named(&seek.topic, &seek.partitions),
             group: seek.group,
-            topic: seek.topic.clone(),
+            topic: seek.topic,
             to: Some(seek.to.into()),
             dry_run: seek.dry_run,
             by_record_time,
+            shift: None,
         };
         let reply = self.client.ask_with(request, self.policy()).await?;
         Ok(reply.results)
+    }
+
+    /// As [`Groups::seek`], but counts from each committed offset. A partition without one is refused.
+    ///
+    /// # Errors
+    /// As [`Groups::seek`]. After [`Outcome::Unknown`], read the offsets before you shift again. A server before 0.1.9 refuses
+    /// with `INVALID_ARGUMENT`.
+    pub async fn shift(&self, shift: ShiftGroup) -> Result<Vec<v1::SeekResult>, ClientError> {
+        let request = v1::SeekGroupRequest {
+            partitions: named(&shift.topic, &shift.partitions),
+            group: shift.group,
+            topic: shift.topic,
+            shift: Some(shift.by),
+            dry_run: shift.dry_run,
+            ..v1::SeekGroupRequest::default()
+        };
+        let policy = Policy::once().large_replies(&self.client);
+        Ok(self.client.ask_with(request, policy).await?.results)
     }
 
     /// Deletes a consumer group and its offsets. Refused while it has members.
@@ -223,4 +253,13 @@ impl Groups {
         // Any node would do, but going straight to the coordinator saves a hop.
         Policy::idempotent_at(self.coordinator.load(Ordering::Relaxed)).large_replies(&self.client)
     }
+}
+
+fn named(topic: &str, partitions: &[u32]) -> Vec<v1::TopicPartition> {
+    let named = |partition: &u32| v1::TopicPartition {
+        topic: topic.to_owned(),
+        partition: *partition,
+        ..v1::TopicPartition::default()
+    };
+    partitions.iter().map(named).collect()
 }

@@ -40,7 +40,7 @@ mod session;
 mod starts;
 mod transactional;
 
-pub use admin::{Groups, SeekGroup};
+pub use admin::{Groups, SeekGroup, ShiftGroup};
 pub use dead_letters::{DEAD_LETTER_HEADERS, DeadLetters, is_dead_letter_header};
 pub use error::GroupError;
 pub use events::{GroupEvents, Revoked};

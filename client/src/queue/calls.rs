@@ -2,7 +2,7 @@
 
 use crate::client::Client;
 use crate::error::{ClientError, Outcome};
-use crate::group::SeekGroup;
+use crate::group::{SeekGroup, ShiftGroup};
 use crate::options::{ClientOptions, RetryUnknown};
 use crate::retry::{self, Repeat};
 use crate::unary::Policy;
@@ -128,9 +128,29 @@ impl Queues {
             to: Some(seek.to.into()),
             dry_run: seek.dry_run,
             by_record_time,
+            shift: None,
         };
         let reply = self.client.ask_with(request, self.policy()).await?;
         Ok(reply.results)
+    }
+
+    /// As [`Queues::reset`], but counts from each partition's oldest unfinished message. A partition that the queue has not read is
+    /// refused.
+    ///
+    /// # Errors
+    /// As [`Queues::reset`]. After [`Outcome::Unknown`], describe the queue before you shift again. A server before 0.1.9 refuses
+    /// with `INVALID_ARGUMENT`.
+    pub async fn shift(&self, shift: ShiftGroup) -> Result<Vec<v1::SeekResult>, ClientError> {
+        let request = v1::ResetQueueRequest {
+            group: shift.group,
+            topic: shift.topic,
+            partitions: shift.partitions,
+            shift: Some(shift.by),
+            dry_run: shift.dry_run,
+            ..v1::ResetQueueRequest::default()
+        };
+        let policy = Policy::once().large_replies(&self.client);
+        Ok(self.client.ask_with(request, policy).await?.results)
     }
 
     /// Makes the messages that wait for a retry due now, also while workers run, and returns their number. It covers all topics

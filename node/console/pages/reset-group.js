@@ -12,7 +12,14 @@ import { integer, plural, UNKNOWN } from "../format.js";
 import { Table } from "../table.js";
 import { card, notice, problemLines } from "../widgets.js";
 
-const TARGETS = Object.entries({ start: "The oldest message", end: "The end", time: "A time", offset: "An offset" });
+const TARGETS = Object.entries({
+  start: "The oldest message",
+  end: "The end",
+  time: "A time",
+  offset: "An offset",
+  shift: "The present offset, shifted",
+});
+const SHIFT = { pattern: "\\s*[+\\-]?(\\d,?){1,15}\\s*", title: "A number of offsets, such as +1 or -100" };
 const CLOCKS = Object.entries({ server: "Server time: the append", record: "Record time: the producer's, as in Kafka" });
 
 /**
@@ -28,7 +35,7 @@ export function resetGroupAction({ session, signal }, name, group) {
     const topics = Map.groupBy(known, (one) => one.topic);
     const [first = ""] = topics.keys();
     const time = localTime(Date.now() - 3_600_000);
-    const form = new Form({ topic: first, partition: "", to: "start", time, clock: "server", offset: "" });
+    const form = new Form({ topic: first, partition: "", to: "start", time, clock: "server", offset: "", shift: "" });
     const { values } = form;
     const fields = () => {
       const partitions = topics.get(values.topic)?.map((one) => one.partition) ?? [];
@@ -41,11 +48,16 @@ export function resetGroupAction({ session, signal }, name, group) {
         values.to === "time" && form.input("Local time", "time", { ...TIME, required: true }),
         values.to === "time" && form.select("Clock", "clock", CLOCKS),
         values.to === "offset" && form.input("Offset", "offset", { ...OFFSET, required: true }),
+        values.to === "shift" && form.input("Shift by", "shift", { ...SHIFT, required: true }),
       ];
     };
     async function review() {
       const { topic } = values;
-      const to = { time: { time_us: 1000 * epochMs(values.time) }, offset: { offset: digits(values.offset) } }[values.to];
+      const to = {
+        time: { time_us: 1000 * epochMs(values.time) },
+        offset: { offset: digits(values.offset) },
+        shift: { shift: Number(digits(values.shift)) },
+      }[values.to];
       const request = {
         group: name,
         queue,

@@ -39,13 +39,16 @@ pub enum TimeSpec {
 impl StartAt {
     /// Reads one of the forms.
     pub fn parse(text: &str) -> Result<StartAt, String> {
-        let number = |digits: &str| digits.parse::<u64>().ok();
+        // Rust would read `+1` as 1.
+        let number = |digits: &str| digits.parse().ok().filter(|_| !digits.starts_with('+'));
         match text.to_ascii_lowercase().as_str() {
             "start" | "earliest" | "beginning" | "oldest" => Ok(StartAt::Start),
             "end" | "latest" | "newest" => Ok(StartAt::End),
             _ => {
                 if let Some(time) = text.strip_prefix('@') {
                     TimeSpec::parse(time).map(StartAt::Time)
+                } else if text.starts_with('+') {
+                    Err("+N counts from a group's offset, so only `imprint group seek` and `reset` take it".to_owned())
                 } else if let Some(count) = text.strip_prefix('-').and_then(number) {
                     Ok(StartAt::Last(count))
                 } else if let Some(offset) = number(text) {
@@ -104,7 +107,7 @@ impl TrimBefore {
     pub fn parse(text: &str) -> Result<TrimBefore, String> {
         let at = match StartAt::parse(text) {
             Ok(at @ (StartAt::Offset(_) | StartAt::End | StartAt::Time(_))) => at,
-            Err(problem) if text.starts_with('@') => return Err(problem),
+            Err(problem) if text.starts_with(['@', '+']) => return Err(problem),
             _ => return Err("expected an offset, end, a time ago such as -7d, or @TIME".to_owned()),
         };
         let written = match at {

@@ -70,7 +70,7 @@ impl Nodes {
         for config in &mut configs {
             config.storage.retention_check = Duration::from_millis(100);
             config.storage.disk_reserve = Some(0);
-            config.forget_groups_after = RETENTION;
+            config.forget_groups_after = Some(RETENTION);
             config.max_version = version;
         }
         let servers: Vec<_> = ports

@@ -367,6 +367,75 @@ async fn offsets_are_fenced_and_a_new_owner_waits_for_them() {
     assert_refused(producer.commit().await, "INVALID_TRANSACTION_STATE");
 }
 
+fn seek_to(group: &str, to: Position) -> SeekGroup {
+    SeekGroup {
+        group: group.into(),
+        topic: "t".into(),
+        partitions: Vec::new(),
+        to,
+        dry_run: false,
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_or_queue_that_starts_at_the_end_gets_all_of_an_open_transaction() {
+    let broker = with_topics(&["t"]).await;
+    let client = &broker.client;
+    let plain = client.producer("t", ProducerOptions::default()).await;
+    let plain = plain.unwrap();
+    store(&plain, "0").await;
+    store(&plain, "1").await;
+    let mut producer = start(client, "id").await;
+    write(&mut producer, "t", "first half").await;
+    let now = Position::Timestamp(SystemAmbient.wall_micros() + 1_000_000);
+    for (to, offset) in [(Position::Last(1), 1), (now, 2), (Position::Last(0), 2)] {
+        let group = client.groups().seek(seek_to("g", to)).await.unwrap();
+        let queue = client.queues().reset(seek_to("q", to)).await.unwrap();
+        let found = (group[0].next_offset, queue[0].next_offset);
+        assert_eq!(found, (offset, offset), "{to:?}");
+    }
+    write(&mut producer, "t", "second half").await;
+    commit(producer).await;
+    let member = client.group_consumer("g", &["t"], GroupOptions::default());
+    assert_eq!(member.await.unwrap().next().await.unwrap().offset, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pending_offsets_undo_neither_a_seek_nor_a_deletion() {
+    let broker = with_topics(&["t"]).await;
+    let (client, groups) = (&broker.client, broker.client.groups());
+    let plain = client.producer("t", ProducerOptions::default()).await;
+    store(&plain.unwrap(), "0").await;
+    let rewind = || groups.seek(seek_to("g", Position::First));
+    let stage = async || {
+        rewind().await.unwrap();
+        let options = GroupOptions {
+            commit_every: None,
+            ..GroupOptions::default()
+        };
+        let mut member = client.group_consumer("g", &["t"], options).await.unwrap();
+        let messages = [member.next().await.unwrap()];
+        let mut producer = start(client, "id").await;
+        producer.send_offsets(&member, &messages).await.unwrap();
+        member.close().await.unwrap();
+        producer
+    };
+
+    let producer = stage().await;
+    let late = async {
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        commit(producer).await;
+    };
+    let (moved, ()) = tokio::join!(rewind(), late);
+    assert_eq!(moved.unwrap()[0].previous_offset, Some(1));
+    assert_eq!(groups.committed("g", &[]).await.unwrap()[0].next_offset, 0);
+
+    let producer = stage().await;
+    groups.delete("g").await.unwrap();
+    commit(producer).await;
+    assert_refused(groups.committed("g", &[]).await, "GROUP_NOT_FOUND");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_example_transforms_each_message_once_across_restarts() {
     let broker = with_topics(&["orders", "invoices"]).await;

@@ -175,6 +175,20 @@ async fn count_across_kills(mut cluster: Cluster) {
     assert!(listed.contains("word-count-"), "{listed}");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Kafka clients"]
+async fn librdkafka_goes_on_when_its_transactional_id_is_gone() {
+    let cluster = Cluster::start_kafka(&[("IMPRINT_TRANSACTIONS_MAX_STATE_BYTES", "4KiB")]).await;
+    cluster.create_topic("t", &[("transactions", "true")]).await;
+    let mut python = super::round_trip::python("lost_id.py");
+    run(python.args([&cluster.kafka_bootstrap(), "t"]), "").await;
+    eventually!(
+        "both commits are readable",
+        cluster.imprint_ok(&["consume", "t", "-e"]) == b"before\nafter\n"
+    )
+    .await;
+}
+
 /// Median and 99th percentile in milliseconds: of the commit call, then of the whole transaction.
 async fn latencies(bootstrap: &str) -> Vec<f64> {
     let output = run(java().args(["CommitLatency", bootstrap]), "").await;

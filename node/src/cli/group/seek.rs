@@ -7,7 +7,7 @@ use crate::cli::exit::{CliError, several};
 use crate::cli::output::{self, or_dash, table};
 use crate::cli::time::{StartAt, now_micros};
 use clap::{Args, ValueEnum};
-use imprint_client::{Position, SeekGroup, v1};
+use imprint_client::{Position, SeekGroup, ShiftGroup, v1};
 use serde_json::{Value, json};
 
 #[derive(Clone, Copy)]
@@ -24,6 +24,22 @@ enum Time {
     Record,
 }
 
+#[derive(Debug, Clone)]
+enum Target {
+    At(StartAt),
+    Shift(i64),
+}
+
+impl Target {
+    fn parse(text: &str) -> Result<Self, String> {
+        match text.starts_with('+') {
+            true => (text.parse().map(Self::Shift))
+                .map_err(|_| "expected a number of offsets after +".to_owned()),
+            false => StartAt::parse(text).map(Self::At),
+        }
+    }
+}
+
 /// `imprint group seek` and `imprint group reset`.
 #[derive(Debug, Args)]
 pub struct SeekArgs {
@@ -33,9 +49,23 @@ pub struct SeekArgs {
     topic: String,
     #[command(flatten)]
     partitions: PartitionArgs,
-    /// Position of the next message to consume, as in `consume --from`
-    #[arg(long, value_name = "POSITION", allow_hyphen_values = true, value_parser = StartAt::parse)]
-    to: StartAt,
+    /// Position of the next message to consume: +N to skip N offsets, or as in `consume --from`, where -N counts from the end
+    #[arg(
+        long,
+        value_name = "POSITION",
+        allow_hyphen_values = true,
+        value_parser = Target::parse,
+        required_unless_present = "shift_by"
+    )]
+    to: Option<Target>,
+    /// Move this many offsets from the present one in each partition; a negative number replays
+    #[arg(
+        long,
+        value_name = "N",
+        allow_negative_numbers = true,
+        conflicts_with = "to"
+    )]
+    shift_by: Option<i64>,
     /// The clock by which a time is found
     #[arg(long, value_name = "CLOCK", value_enum, ignore_case = true, default_value_t = Time::Server)]
     time: Time,
@@ -49,18 +79,12 @@ pub struct SeekArgs {
 
 /// Moves committed offsets, or says where they would go.
 pub(super) async fn run(context: &Context, args: SeekArgs, kind: Kind) -> Result<(), CliError> {
-    args.to
-        .warn_if_future("--to", "every stored message is skipped");
-    let seek = |dry_run| SeekGroup {
-        group: args.group.clone(),
-        topic: args.topic.clone(),
-        partitions: args.partitions.numbers(),
-        to: args.to.position(now_micros()),
-        dry_run,
-    };
+    let target = args.to.clone().or(args.shift_by.map(Target::Shift));
+    let target = target.ok_or_else(|| CliError::Usage("--to is required".to_owned()))?;
+    let call = |dry_run| call(context, &args, &target, kind, dry_run);
     if !args.dry_run {
-        if matches!(args.to, StartAt::Time(_)) {
-            warn_of_other_clock(&call(context, seek(true), kind, args.time).await?);
+        if matches!(target, Target::At(StartAt::Time(_))) {
+            warn_of_other_clock(&call(true).await?);
         }
         let SeekArgs { group, topic, .. } = &args;
         let question = match kind {
@@ -73,7 +97,7 @@ pub(super) async fn run(context: &Context, args: SeekArgs, kind: Kind) -> Result
         };
         confirm(&question, args.yes)?;
     }
-    let results = call(context, seek(args.dry_run), kind, args.time).await?;
+    let results = call(args.dry_run).await?;
     let value: Value = results.iter().map(result_value).collect();
     output::document(context.format, &value, || table(&results, args.dry_run))?;
     let failures = results.iter().filter(|one| !one.reason.is_empty());
@@ -86,11 +110,36 @@ pub(super) async fn run(context: &Context, args: SeekArgs, kind: Kind) -> Result
 
 async fn call(
     context: &Context,
-    seek: SeekGroup,
+    args: &SeekArgs,
+    target: &Target,
     kind: Kind,
-    time: Time,
+    dry_run: bool,
 ) -> Result<Vec<v1::SeekResult>, CliError> {
     let (groups, queues) = (context.client.groups(), context.client.queues());
+    let (group, topic) = (args.group.clone(), args.topic.clone());
+    let (partitions, time) = (args.partitions.numbers(), args.time);
+    let seek = match target {
+        Target::At(at) => SeekGroup {
+            group,
+            topic,
+            partitions,
+            to: at.position(now_micros()),
+            dry_run,
+        },
+        &Target::Shift(by) => {
+            let shift = ShiftGroup {
+                group,
+                topic,
+                partitions,
+                by,
+                dry_run,
+            };
+            return Ok(match kind {
+                Kind::ConsumerGroup => groups.shift(shift).await?,
+                Kind::Queue => queues.shift(shift).await?,
+            });
+        }
+    };
     let needs_record_time = time == Time::Record && matches!(seek.to, Position::Timestamp(_));
     let results = match (kind, time) {
         (Kind::ConsumerGroup, Time::Server) => groups.seek(seek).await?,

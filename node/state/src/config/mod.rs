@@ -58,8 +58,8 @@ pub struct NodeConfig {
     pub max_version: u32,
     /// How long calls in flight may take to finish at shutdown.
     pub shutdown_grace: Duration,
-    /// How long a consumer group is kept that nobody uses.
-    pub forget_groups_after: Duration,
+    /// How long a consumer group is kept that nobody uses. `None`: until its space is needed.
+    pub forget_groups_after: Option<Duration>,
 }
 
 /// A place to accept connections and the address that others are told.

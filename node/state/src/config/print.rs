@@ -124,7 +124,6 @@ fn held(config: &NodeConfig) -> BTreeMap<&'static str, Option<String>> {
         (keys::LIMITS_MAX_DEADLINE, limits.max_deadline),
         (keys::LIMITS_SLOW_READER, limits.slow_reader),
         (keys::SHUTDOWN_GRACE, config.shutdown_grace),
-        (keys::GROUPS_FORGET_AFTER, config.forget_groups_after),
     ];
     let disk = [
         (keys::STORAGE_DISK_RESERVE, storage.disk_reserve),

@@ -256,7 +256,7 @@ fn common_spellings_of_values_are_accepted() {
     assert_eq!(config.log.format, LogFormat::Json);
     assert_eq!(config.storage.segment_bytes, 3 << 29);
     assert_eq!(config.storage.disk_reserve, Some(0));
-    assert_eq!(config.forget_groups_after, Duration::from_secs(5400));
+    assert_eq!(config.forget_groups_after, Some(Duration::from_secs(5400)));
 }
 
 #[test]

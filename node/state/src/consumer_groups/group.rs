@@ -131,6 +131,11 @@ impl Group {
             .sum()
     }
 
+    /// Its partitions once it has taken on these topics.
+    pub fn partitions_with(&self, topics: &[TopicFacts]) -> usize {
+        self.partitions() + self.added_by(topics).1
+    }
+
     /// Follows what became of topics.
     pub(super) fn follow(&mut self, topics: &[TopicFacts], gone: &[u64]) {
         let mut touched = BTreeSet::new();

@@ -59,6 +59,8 @@ pub struct Local {
     pub lags: Mutex<Arc<[Lag]>>,
     /// The partitions of groups that `lags` omits.
     pub lags_omitted: AtomicU64,
+    /// The abandoned groups that this node has evicted.
+    pub evicted: AtomicU64,
 }
 
 /// One partition of `@groups` on this node.
@@ -135,6 +137,15 @@ impl Shards {
             .sum()
     }
 
+    /// The abandoned groups that this node has evicted as their coordinator.
+    pub fn evicted(&self) -> u64 {
+        let shards = self.hosted.all::<GroupsState>();
+        shards
+            .iter()
+            .map(|shard| shard.evicted.load(Ordering::Relaxed))
+            .sum()
+    }
+
     /// How far the groups that this node coordinates are behind.
     pub fn lags(&self) -> Vec<Arc<[Lag]>> {
         let shards = self.hosted.all::<GroupsState>();
@@ -185,6 +196,10 @@ impl StateMachine for GroupsState {
             ),
             super::mirrored::FOLLOW => (
                 Answer::new(self.apply_follow(&envelope::decode(record.body)?)),
+                true,
+            ),
+            pending::DELETE => (
+                Answer::new(self.delete_with_pending(&envelope::decode(record.body)?)),
                 true,
             ),
             pending::STAGE | pending::MARKER => (

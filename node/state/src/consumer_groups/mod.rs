@@ -30,10 +30,12 @@
 //! Invariants:
 //! * A partition has one owner. Commits from a generation before its assignment are rejected.
 //! * A committed offset never decreases, except by a seek or a Kafka client's commit.
-//! * All state is bounded: see [`BOUNDS`] and `limits`. A full state refuses new groups, and drops no committed offset.
+//! * All state is bounded: see [`BOUNDS`] and `limits`. Only `abandoned` groups give way to others; a state that is still full
+//!   refuses new groups.
 //!
 //! This module knows neither gRPC nor how a request reaches the coordinator: that is `core::coordinator`.
 
+mod abandoned;
 mod assign;
 pub mod classic;
 mod command;
@@ -59,6 +61,7 @@ mod tests;
 
 pub use crate::controller::GROUPS_TOPIC;
 pub use crate::replicated::NotProposed;
+pub use abandoned::{ABANDONED_AFTER, LogStarts};
 pub use command::{
     Answer, Command, CommitOffsets, DeleteGroup, FollowTopics, JoinGroup, LeaveGroup, NewOffset,
     Refusal, ReleasePartitions, TopicFacts, TopicOffsets, TopicSlots,

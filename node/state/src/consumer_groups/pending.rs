@@ -7,7 +7,7 @@
 //! Among Kafka's commits to a partition, the last to arrive wins, whichever transaction ends last.
 
 use super::{
-    CommitOffsets, GroupsState, Refusal, TopicFacts,
+    CommitOffsets, DeleteGroup, GroupsState, Refusal, TopicFacts,
     classic::{ClassicCommit, ClassicOffsets},
     membership::Committer,
     offsets::By,
@@ -23,6 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) const STAGE: u32 = 20;
 pub(super) const MARKER: u32 = 21;
+pub(super) const DELETE: u32 = 43;
 
 /// A ticket that is older than this many markers is refused.
 const RECENT_MARKERS: usize = 1024;
@@ -106,6 +107,13 @@ impl OffsetsMarker {
     }
 }
 
+impl DeleteGroup {
+    /// The command that also drops the group's pending offsets. From logical version 9.
+    pub fn encode_with_pending(&self) -> Bytes {
+        encode_command(DELETE, self)
+    }
+}
+
 impl PendingCommit {
     fn bytes(&self) -> u64 {
         let offsets = self.topics.iter().flat_map(|topic| &topic.offsets);
@@ -174,6 +182,18 @@ impl GroupsState {
         }
         self.end_pending(&envelope::decode(record.body)?, stamp_us);
         Ok(Ok(()))
+    }
+
+    pub(super) fn delete_with_pending(&mut self, delete: &DeleteGroup) -> Result<(), Refusal> {
+        self.delete(delete)?;
+        let pending = &mut self.pending;
+        pending.commits.retain(|_, commits| {
+            commits.retain(|commit| commit.group != delete.group);
+            !commits.is_empty()
+        });
+        let left = pending.commits.values().flatten();
+        pending.bytes = left.map(PendingCommit::bytes).sum();
+        Ok(())
     }
 
     fn stage(&mut self, stage: StageOffsets, stamp_us: u64) -> Result<(), Refusal> {

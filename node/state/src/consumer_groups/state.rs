@@ -431,7 +431,7 @@ impl GroupsState {
         }
     }
 
-    fn delete(&mut self, delete: &DeleteGroup) -> Result<(), Refusal> {
+    pub(super) fn delete(&mut self, delete: &DeleteGroup) -> Result<(), Refusal> {
         let name = &delete.group;
         let Some(group) = self.groups.get(name) else {
             let text = format!("there is no consumer group {name:?}");

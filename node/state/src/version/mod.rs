@@ -153,8 +153,8 @@ pub const TOPIC_PROTECTION: &str = "topic-protection";
 pub const WAL_COMPRESSION: &str = "wal-compression";
 /// A queue keeps its exhausted messages unless told to drop them, and has a backoff by default.
 pub const KEPT_JOBS: &str = "kept-jobs";
-/// An idle group's offset stays while the messages after it do.
-pub const LASTING_OFFSETS: &str = "lasting-offsets";
+/// Deleting a consumer group also drops its offsets in open transactions.
+pub const FINAL_GROUP_DELETION: &str = "final-group-deletion";
 /// A topic names the hash that places its keys.
 pub const TOPIC_PARTITIONER: &str = "topic-partitioner";
 /// A topic records that it took the default replication factor.
@@ -461,10 +461,10 @@ pub const FEATURES: &[Feature] = &[
         about: "a queue keeps the messages that reach the delivery limit, and has a backoff by default",
     },
     Feature {
-        name: LASTING_OFFSETS,
+        name: FINAL_GROUP_DELETION,
         since: 9,
         always: true,
-        about: "an idle consumer group keeps its offsets while the messages after them exist",
+        about: "an open transaction cannot bring back a deleted consumer group's offsets",
     },
     Feature {
         name: TOPIC_PARTITIONER,

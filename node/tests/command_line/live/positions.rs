@@ -42,6 +42,72 @@ fn an_old_partition_without_a_commit_starts_at_the_configured_position() {
 }
 
 #[test]
+fn a_plus_counts_from_the_present_offset_or_is_refused() {
+    let live = Live::start(1);
+    live.ok("topic create t");
+    live.pipe("produce t", &"m\n".repeat(100));
+    for verb in ["seek g", "reset q"] {
+        let line = |to: &str| format!("group {verb} t {to} -y");
+        let moved = |to| live.json(&line(to))[0]["next_offset"].clone();
+        let refuses = |to, words| {
+            let output = live.run(&line(to), "");
+            assert_ne!(status(&output), 0, "{to}");
+            assert!(stderr(&output).contains(words), "{}", stderr(&output));
+        };
+        refuses("--to +1", "no offset in t/0 to count from");
+        assert_eq!(moved("--to 50"), 50);
+        assert_eq!(moved("--to +1 --dry-run"), 51);
+        assert_eq!(moved("--to +1"), 51);
+        assert_eq!(moved("--shift-by -11"), 40);
+        refuses("--to +61", "101 is outside of t/0");
+        refuses("--shift-by -41", "outside of t/0");
+        refuses("--to +1h", "a number of offsets");
+        refuses("--to @1700000000000s", "in the future");
+        assert_eq!(moved("--to +0"), 40);
+        assert_eq!(moved("--to -1"), 99);
+    }
+    for line in [
+        "consume t -e --from +1",
+        "consume t --from 3 --to +5",
+        "topic trim t -y --before +5",
+    ] {
+        assert_reports(&live.run(line, ""), 2, "only `imprint group seek`");
+    }
+}
+
+#[test]
+fn a_queue_that_starts_at_the_end_gets_all_of_an_open_transaction() {
+    let live = Live::start(1);
+    live.ok("topic create t");
+    live.pipe("produce t", "old\n");
+    live.ok("group configure q --from end");
+    let client = imprint_client::Client::connect(&[&live.server], Default::default()).unwrap();
+    let mut producer = live.runtime.block_on(async {
+        let producer = client.transactional_producer("id", Default::default());
+        let mut producer = producer.await.unwrap();
+        let message = imprint_client::NewMessage {
+            payload: b"open",
+            ..Default::default()
+        };
+        let sent = producer.topic("t").await.unwrap().send(message).await;
+        sent.unwrap().wait().await.unwrap();
+        producer
+    });
+    let mut worker = Process::spawn(&mut live.command("consume t --queue q -n 1"));
+    eventually!(
+        blocking,
+        within = PATIENCE,
+        "the queue has started",
+        live.run("group reset q t --to start --dry-run -o json", "")
+            .stdout,
+        |found| serde_json::from_slice::<Value>(found)
+            .is_ok_and(|results| results[0]["previous_offset"].is_u64())
+    );
+    live.runtime.block_on(producer.commit()).unwrap();
+    assert_eq!((worker.wait(), worker.stdout()), (Some(0), "open\n".into()));
+}
+
+#[test]
 fn a_partition_added_during_a_members_last_message_starts_at_its_beginning() {
     let live = Live::start(1);
     live.ok("topic create t");

@@ -121,11 +121,15 @@ impl Producer {
     }
 
     async fn commit(&self, wire: &mut Wire) -> i16 {
+        self.end(wire, true).await
+    }
+
+    async fn end(&self, wire: &mut Wire, commits: bool) -> i16 {
         let request = EndTxnRequest::default()
             .with_transactional_id(self.name.clone())
             .with_producer_id(self.id)
             .with_producer_epoch(self.epoch)
-            .with_committed(true);
+            .with_committed(commits);
         wire.call(3, &request).await.error_code
     }
 
@@ -166,6 +170,19 @@ async fn a_flood_of_single_use_ids_evicts_only_its_own() {
     assert_eq!(stopped.commit(wire).await, 0);
     assert_eq!(flood[299].commit(wire).await, 0);
     assert_eq!(flood[0].commit(wire).await, InvalidTxnState.code());
+
+    // What librdkafka does when its id is gone.
+    let gone = &mut flood[1];
+    assert_eq!(gone.begin(wire).await, InvalidProducerIdMapping.code());
+    assert_eq!(gone.end(wire, false).await, InvalidProducerIdMapping.code());
+    let again = InitProducerIdRequest::default()
+        .with_transactional_id(Some(gone.name.clone()))
+        .with_transaction_timeout_ms(60_000)
+        .with_producer_id(gone.id)
+        .with_producer_epoch(gone.epoch);
+    let granted = wire.call(4, &again).await;
+    (gone.id, gone.epoch) = (granted.producer_id, granted.producer_epoch);
+    gone.transact(wire).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

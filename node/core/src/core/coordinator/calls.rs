@@ -44,6 +44,8 @@ calls! {
     Fetch(v1::FetchOffsetsRequest) = 5;
     Describe(v1::DescribeGroupRequest) = 6;
     Seek(v1::SeekGroupRequest) = 7;
+    // An older coordinator would take a Seek without a position for one to the start.
+    Shift(v1::SeekGroupRequest) = 53;
     Delete(v1::DeleteGroupRequest) = 8;
     List(v1::ListGroupsRequest) = 9;
     Export(v1::ExportOffsetsRequest) = 10;

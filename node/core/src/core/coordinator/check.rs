@@ -191,8 +191,5 @@ pub(super) fn seek(request: &v1::SeekGroupRequest) -> Result<(), Failure> {
         let problem = "is required when no partitions are listed";
         return Err(Failure::invalid("topic", problem));
     }
-    if request.to.is_none_or(|to| to.at.is_none()) {
-        return Err(Failure::invalid("to", "is required"));
-    }
-    Ok(())
+    super::Target::of(request.to, request.shift).map(drop)
 }

@@ -3,14 +3,13 @@
 //!
 //! Nothing runs until the cluster's first consumer group is used.
 
-use super::{Coordinator, lags, leader::GroupCoordinator, members::facts};
+use super::{Coordinator, expiry::Expiry, lags, leader::GroupCoordinator, members::facts};
 use crate::{
     consumer_groups::{
-        Command, DeleteGroup, FollowTopics, Group, GroupLimits, GroupsState, KEEP_EMPTY_FOR,
-        Protocol, TICK, TopicFacts, consumer::MigrationPolicy,
+        Command, FollowTopics, Group, GroupLimits, GroupsState, Protocol, TICK, TopicFacts,
+        consumer::MigrationPolicy,
     },
     controller::ControllerState,
-    retention::{Now, format, is_expired},
     version::{CAPACITY, KAFKA_PARITY, SESSION_HANDOVER},
 };
 use bytes::Bytes;
@@ -21,12 +20,10 @@ use tokio::time::Instant;
 
 /// For one step of this work, which is then left to the next tick.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Between searches for idle groups.
-const FORGET_EVERY: Duration = Duration::from_secs(60);
 const TOPICS_PER_COMMAND: usize = 1000;
 
-/// Runs until the node stops. `forget_after` is how long an idle group is kept.
-pub async fn run(service: Arc<Coordinator>, forget_after: Duration) {
+/// Runs until the node stops. `forget_after` is how long an idle group is kept, if the operator has chosen that.
+pub async fn run(service: Arc<Coordinator>, forget_after: Option<Duration>) {
     let (service, started) = (&*service, Instant::now());
     let beside = async {
         let partitions = service.host.wait_partitions::<GroupsState>().await;
@@ -52,7 +49,6 @@ async fn run_clock(service: &Coordinator) {
 struct Done {
     /// Topics were compared with this state of the controller, and with the groups after so many changes.
     topics: Option<(Arc<ControllerState>, u64)>,
-    forgot: Instant,
 }
 
 /// Drives one partition of `@groups` while this node leads it.
@@ -60,12 +56,10 @@ async fn lead(
     service: &Coordinator,
     first: GroupCoordinator,
     started: Instant,
-    forget_after: Duration,
+    forget_after: Option<Duration>,
 ) {
-    let mut done = Done {
-        topics: None,
-        forgot: started,
-    };
+    let mut done = Done { topics: None };
+    let mut expiry = Expiry::new(service, forget_after, started);
     while let Some(coordinator) = service.host.renew(&first) {
         if coordinator.is_warm() || coordinator.take(Instant::now() + TIMEOUT).await.is_ok() {
             let tick = Tick {
@@ -77,9 +71,8 @@ async fn lead(
             service.rewind_after_restore(&tick.coordinator).await;
             tick.expire().await;
             tick.follow(&mut done).await;
-            if done.forgot.elapsed() >= FORGET_EVERY.min(forget_after / 10) {
-                tick.forget(forget_after).await;
-                done.forgot = Instant::now();
+            if expiry.is_due(&tick.coordinator) {
+                expiry.sweep(&tick.coordinator).await;
                 // A transaction's commit can bring a deleted topic's offsets to a group without members.
                 done.topics = None;
             }
@@ -184,74 +177,6 @@ impl Tick<'_> {
             done.topics = Some((topics, changes));
         }
     }
-
-    /// Forgets consumer groups that have had neither a member nor a commit for long. A queue would run its old jobs again.
-    async fn forget(&self, after: Duration) {
-        let (service, log) = (self.service, self.coordinator.log.id);
-        let after_us = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
-        let now = service.retention.now(service.clock.as_ref());
-        if self
-            .expired(&service.node.controller(), after_us, now)
-            .is_empty()
-        {
-            return;
-        }
-        // A link may have come to keep a group.
-        let Ok(confirmed) = service.router.confirm_deletion([log]).await else {
-            return;
-        };
-        let mut commands = Vec::new();
-        for (delete, has_offsets) in self.expired(&confirmed.state(), after_us, now) {
-            if has_offsets {
-                let allowed_by = format!("groups.forget_after={}", format::duration(after_us));
-                tracing::info!(
-                    group = delete.group,
-                    allowed_by,
-                    "deleting an expired consumer group"
-                );
-            }
-            commands.push(Command::Delete(delete));
-        }
-        self.propose(commands).await;
-    }
-
-    /// The deletion of each expired consumer group, and whether it has offsets.
-    fn expired(
-        &self,
-        controller: &ControllerState,
-        after_us: u64,
-        now: Now,
-    ) -> Vec<(DeleteGroup, bool)> {
-        let mirrors = &controller.sections.mirrors;
-        self.coordinator.shard.read(|state| {
-            let groups = state.groups().iter();
-            let dead = groups.filter(|(_, group)| {
-                let after_us = match group.is_empty() {
-                    true => after_us.min(KEEP_EMPTY_FOR.as_micros() as u64),
-                    false => after_us,
-                };
-                !group.is_share()
-                    && group.member_count() == 0
-                    && is_expired(group.active_us, after_us, now)
-                    && group
-                        .mirrored_topics()
-                        .filter_map(|topic| mirrors.topics.get(topic))
-                        .all(|mirror| match mirror.promoted_us {
-                            Some(promoted_us) => is_expired(promoted_us, after_us, now),
-                            // The link renews a group for as long as the source has it, but not while the source is down.
-                            None => mirror.current_us.saturating_sub(group.active_us) > after_us,
-                        })
-            });
-            let delete = dead.map(|(name, group)| {
-                let delete = DeleteGroup {
-                    group: name.clone(),
-                    idle_since_us: Some(group.active_us),
-                };
-                (delete, !group.is_empty())
-            });
-            delete.collect()
-        })
-    }
 }
 
 fn has_same_topics(a: &ControllerState, b: &ControllerState) -> bool {
@@ -260,7 +185,7 @@ fn has_same_topics(a: &ControllerState, b: &ControllerState) -> bool {
 }
 
 /// What a group doesn't know yet of its topics.
-fn changed_topics(group: &Group, state: &ControllerState) -> Vec<TopicFacts> {
+pub(in crate::core) fn changed_topics(group: &Group, state: &ControllerState) -> Vec<TopicFacts> {
     let mut names = match group.membership().protocol() {
         // Its leader follows the topics.
         Protocol::Classic => Default::default(),

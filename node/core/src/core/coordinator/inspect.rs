@@ -9,6 +9,7 @@ use crate::{
     failure::{Failure, Reason},
     forward::ops::PlaceState,
     request::context::CallContext,
+    version::FINAL_GROUP_DELETION,
 };
 use imprint_proto::paging::fold_pages;
 use imprint_proto::v1::{self, position::At};
@@ -257,11 +258,15 @@ impl Coordinator {
         request: v1::DeleteGroupRequest,
         context: &CallContext,
     ) -> Result<v1::DeleteGroupResponse, Failure> {
-        let command = Command::Delete(DeleteGroup {
+        let delete = DeleteGroup {
             group: request.group,
             idle_since_us: None,
-        });
-        coordinator.propose(&command, context.deadline).await?;
+        };
+        let command = match self.node.controller().versions.is_on(FINAL_GROUP_DELETION) {
+            true => delete.encode_with_pending(),
+            false => Command::Delete(delete).encode(),
+        };
+        (coordinator.propose_encoded(command, context.deadline)).await?;
         Ok(v1::DeleteGroupResponse {})
     }
 

@@ -8,7 +8,7 @@
 //! group. `leader` confirms leadership; `members`, `offsets` and `inspect` serve requests; `driver` does the periodic
 //! work. `consumer` and the `classic` modules serve Kafka clients, and `share` the members of share groups.
 //!
-//! Every request except Delete is idempotent, so an unknown outcome is retried until the deadline.
+//! Every request except Delete and Shift is idempotent, so an unknown outcome is retried until the deadline.
 
 mod backup;
 mod calls;
@@ -17,6 +17,7 @@ mod classic;
 mod classic_offsets;
 mod consumer;
 pub(crate) mod driver;
+mod expiry;
 mod inspect;
 mod lags;
 mod leader;
@@ -34,7 +35,7 @@ pub(crate) use check::restored as check_restored;
 pub use check::{MAX_METADATA_BYTES, SESSION_MS, any_group};
 pub use classic_offsets::{OffsetResults, fail_together};
 pub(crate) use consumer::Reconciled;
-pub(crate) use seek::Seek;
+pub(crate) use seek::{Seek, Target};
 pub(crate) use share::ShareWorker;
 
 pub(in crate::core) use mirrored::StoreMode;
@@ -246,8 +247,11 @@ impl Coordinator {
             return self.seek_here(None, request, context).await;
         }
         let place = self.group_place_or_make(&request.group, context).await?;
-        self.ask_group(&place, GroupCall::Seek(request), context)
-            .await
+        let call = match request.shift {
+            Some(_) => GroupCall::Shift(request),
+            None => GroupCall::Seek(request),
+        };
+        self.ask_group(&place, call, context).await
     }
 
     /// Deletes a consumer group and its offsets.
@@ -376,7 +380,7 @@ impl Coordinator {
                 request: call.request(),
             }
         };
-        let may_repeat = !matches!(call, GroupCall::Delete(_));
+        let may_repeat = !matches!(call, GroupCall::Delete(_) | GroupCall::Shift(_));
         let effect = match may_repeat {
             true => Effect::Repeats,
             false => Effect::Writes,
@@ -441,7 +445,7 @@ impl Coordinator {
                 self.describe_here(&coordinator, &request.group, context)
                     .await,
             ),
-            GroupCall::Seek(request) => {
+            GroupCall::Seek(request) | GroupCall::Shift(request) => {
                 encode(self.seek_here(Some(&coordinator), request, context).await)
             }
             GroupCall::Delete(request) => {

@@ -1,7 +1,7 @@
 //! Committed offsets: commit, fetch and seek.
 
 use super::{
-    Coordinator, Seek,
+    Coordinator, Seek, Target,
     leader::{GroupCoordinator, refused},
     members::facts,
     no_group,
@@ -29,6 +29,29 @@ struct Wanted {
     at: usize,
     found: Found,
     offset: NewOffset,
+}
+
+/// A partition as a request names it, and its lookup.
+type Named = (String, u32, Result<Found, Failure>);
+
+impl GroupCoordinator {
+    /// A fetch of those partitions in which the group's members allow a seek.
+    fn unowned(&self, name: &str, partitions: &[Named]) -> v1::FetchOffsetsRequest {
+        let partitions = self.shard.read(|state| {
+            let group = state.group(name);
+            let unowned = (partitions.iter())
+                .filter(|(topic, index, _)| group.is_none_or(|it| it.can_seek(topic, *index)));
+            Vec::from_iter(unowned.map(|(topic, partition, _)| v1::TopicPartition {
+                topic: topic.clone(),
+                partition: *partition,
+                topic_id: 0,
+            }))
+        });
+        v1::FetchOffsetsRequest {
+            group: name.to_owned(),
+            partitions,
+        }
+    }
 }
 
 impl Coordinator {
@@ -239,34 +262,49 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<v1::SeekGroupResponse, Failure> {
         let partitions = self.to_seek(&request, context).await?;
-        let position = request.to.unwrap_or_default();
-        let seek = &Seek::new(position, request.by_record_time, request.dry_run, context);
-        let asks = partitions
-            .into_iter()
-            .map(|(topic, partition, found)| async move {
+        let target = Target::of(request.to, request.shift)?;
+        let seek = &Seek::new(target, request.by_record_time, request.dry_run, context);
+        if let Some(coordinator) = coordinator {
+            (coordinator.shard)
+                .read(|state| state.check_not_share(&request.group, Reason::GroupNotFound))
+                .map_err(refused)?;
+            let unowned = coordinator.unowned(&request.group, &partitions);
+            // A transaction that commits later would undo the seek.
+            if !unowned.partitions.is_empty() {
+                coordinator.wait_stable(&unowned, context).await?;
+            }
+        }
+        let controller = self.node.controller();
+        let current = |topic: &str, partition: u32| {
+            coordinator?.shard.read(|state| {
+                let group = state.group(&request.group)?;
+                let known = group.topics.get(topic);
+                let is_old = known.is_some_and(|one| controller.was_recreated(topic, one.topic_id));
+                let committed = group.committed(topic, partition).filter(|_| !is_old);
+                let offset = committed.map(|committed| committed.next_offset);
+                Some((!group.can_seek(topic, partition), offset))
+            })
+        };
+        let asks = partitions.into_iter().map(|(topic, partition, found)| {
+            let (owned, previous) = current(&topic, partition).unwrap_or_default();
+            async move {
                 let place = match found {
                     Ok(found) => {
-                        let place = self.seek_place(&found, seek).await;
+                        let place = self.seek_place(&found, previous, seek).await;
                         place.map(|place| (found, place))
                     }
                     Err(failure) => Err(failure),
                 };
-                (topic, partition, place)
-            });
+                (topic, partition, owned, previous, place)
+            }
+        });
         let places = ask_each(asks).await;
         let mut results = vec![Ok(()); places.len()];
         let mut answers = Vec::with_capacity(places.len());
         let mut wanted = Vec::new();
-        for (at, (topic, partition, place)) in places.into_iter().enumerate() {
-            let current = |coordinator: &GroupCoordinator| {
-                coordinator.shard.read(|state| {
-                    let group = state.group(&request.group);
-                    let committed = group.and_then(|group| group.committed(&topic, partition));
-                    let owned = group.is_some_and(|group| !group.can_seek(&topic, partition));
-                    (owned, committed.map(|committed| committed.next_offset))
-                })
-            };
-            let (owned, previous_offset) = coordinator.map(current).unwrap_or_default();
+        for (at, (topic, partition, owned, previous_offset, place)) in
+            places.into_iter().enumerate()
+        {
             let mut answer = v1::SeekResult {
                 topic: topic.clone(),
                 partition,
@@ -277,20 +315,21 @@ impl Coordinator {
             match place {
                 Ok((found, place)) => {
                     place.fill(&mut answer);
-                    wanted.push(Wanted {
-                        at,
-                        found,
-                        offset: NewOffset {
-                            partition,
-                            next_offset: place.offset,
-                            metadata: String::new(),
-                        },
-                    });
                     if owned {
                         let message = format!(
                             "a member owns {topic}/{partition}: stop the group's members first"
                         );
                         results[at] = Err(Failure::new(Reason::PartitionOwned, message));
+                    } else {
+                        wanted.push(Wanted {
+                            at,
+                            found,
+                            offset: NewOffset {
+                                partition,
+                                next_offset: place.offset,
+                                metadata: String::new(),
+                            },
+                        });
                     }
                 }
                 Err(failure) => results[at] = Err(failure),
@@ -323,7 +362,7 @@ impl Coordinator {
         &self,
         request: &v1::SeekGroupRequest,
         context: &CallContext,
-    ) -> Result<Vec<(String, u32, Result<Found, Failure>)>, Failure> {
+    ) -> Result<Vec<Named>, Failure> {
         if !request.partitions.is_empty() {
             let names = request.partitions.iter();
             let names = names.map(|wanted| (wanted.topic.as_str(), wanted.partition));

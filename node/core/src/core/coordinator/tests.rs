@@ -1,5 +1,6 @@
 //! The calls about groups against a cluster in memory, under a clock that only moves when everybody waits.
 
+mod expiry;
 mod lags;
 
 use super::super::{
@@ -29,7 +30,7 @@ async fn cluster(partitions: u32) -> Arc<FakeCluster> {
     for node in 1..=3 {
         tokio::spawn(driver::run(
             Arc::clone(&cluster.core(node).coordinator),
-            Duration::from_secs(86_400),
+            Some(Duration::from_secs(86_400)),
         ));
     }
     cluster
@@ -579,6 +580,25 @@ async fn seeks_lists_and_deletes() {
         .await
         .expect_err("gone");
     assert_eq!(failure.reason, Reason::GroupNotFound);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shift_whose_answer_is_lost_moves_the_offset_once() {
+    let cluster = cluster(1).await;
+    let core = cluster.core(2);
+    core.send(send(batch(50)), &context()).await.unwrap();
+    assert_eq!(committed(&core, commit("", 0, 0, 5)).await, "");
+    log_of_g(&cluster).set_leader(Some(3));
+    cluster.lose_answers_of.lock().insert(3);
+    let shift = v1::SeekGroupRequest {
+        group: "g".into(),
+        topic: "t".into(),
+        shift: Some(1),
+        ..v1::SeekGroupRequest::default()
+    };
+    core.seek_group(shift, &context()).await.unwrap_err();
+    cluster.lose_answers_of.lock().clear();
+    assert_eq!(fetched(&core).await, [(0, 6)]);
 }
 
 #[tokio::test(start_paused = true)]

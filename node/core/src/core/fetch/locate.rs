@@ -14,7 +14,11 @@ use crate::{
     forward::ops::PlaceState,
     request::context::CallContext,
 };
-use imprint_proto::{envelope, v1::Isolation};
+use futures_util::future::BoxFuture;
+use imprint_proto::{
+    envelope,
+    v1::{self, Isolation, position::At},
+};
 
 #[derive(Clone, Copy)]
 pub enum Lookup {
@@ -51,6 +55,32 @@ envelope! {
 }
 
 impl Fetch {
+    /// The last stable offset, confirmed by a quorum: where a committed read from the end starts.
+    pub(crate) fn stable_end<'a>(
+        &'a self,
+        found: &Found,
+        context: &CallContext,
+    ) -> BoxFuture<'a, Result<u64, Failure>> {
+        let at = Some(At::Last(0));
+        let poll = v1::PollRequest {
+            topic: found.topic.name.clone(),
+            topic_id: found.topic.topic_id,
+            partition: found.index,
+            position: Some(v1::Position { at }),
+            isolation: Isolation::Committed.into(),
+            linearizable: true,
+            max_bytes: 1,
+            packed: true,
+            gaps: true,
+            ..Default::default()
+        };
+        let context = questions(context);
+        Box::pin(async move {
+            let polled = self.poll_in_pieces(poll, &context).await?;
+            Ok(polled.head.position_offset)
+        })
+    }
+
     /// The first record whose own timestamp is at least this, or else the high watermark. A leader before logical version 5 that is
     /// another node refuses.
     pub async fn offset_of_record_time(

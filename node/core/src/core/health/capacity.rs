@@ -12,7 +12,7 @@ use crate::{
     config::{keys, memory_for_replicas},
     consumer_groups::pending::MAX_PENDING_BYTES,
     controller::{GROUPS_TOPIC, QUEUES_TOPIC, SCHEMAS_TOPIC, TRANSACTIONS_TOPIC, TopicRecord},
-    core::{local::LocalNode, routing::lookup::partitions_of},
+    core::{coordinator::driver::changed_topics, local::LocalNode, routing::lookup::partitions_of},
     metrics::StreamKind,
     queues::QueuesState,
     request::context::CallContext,
@@ -178,12 +178,15 @@ impl Health {
     fn group_capacities(&self) -> Vec<Option<Capacity>> {
         let (mut bytes, mut pending) = (Vec::new(), Vec::new());
         let (mut members, mut partitions) = (Vec::new(), Vec::new());
+        let controller = self.node.controller();
         for log in self.local_partitions(GROUPS_TOPIC) {
             self.shards.of(log).read(|state| {
                 bytes.push((state.bytes(), state.new_group_limit()));
                 pending.push((state.pending.bytes, MAX_PENDING_BYTES));
                 for (_, group) in state.groups_with_members() {
-                    let widest = group.partitions().max(group.subscriptions());
+                    // Including those that the limit keeps it from reading.
+                    let wanted = group.partitions_with(&changed_topics(group, &controller));
+                    let widest = wanted.max(group.subscriptions());
                     members.push(counts((group.member_count(), state.bounds().members)));
                     partitions.push(counts((widest, state.bounds().partitions)));
                 }
@@ -193,7 +196,7 @@ impl Health {
             fullest(
                 GROUP_STATE,
                 bytes,
-                "delete unused consumer groups, lower groups.forget_after or raise groups.max_state_bytes",
+                "delete unused consumer groups or raise groups.max_state_bytes",
             ),
             fullest("group_members", members, "raise groups.max_members"),
             fullest(

@@ -222,7 +222,8 @@ impl Queues {
             .sections
             .mirrors
             .check_has_offsets(&found.topic.name)?;
-        let at = match self.reading(group, native_defaults).0 {
+        let (start, isolation) = self.reading(group, native_defaults);
+        let at = match start {
             ShareStart::Earliest => At::First(true),
             ShareStart::Latest => {
                 let state = self.node.controller();
@@ -244,6 +245,10 @@ impl Queues {
                 }
             }
         };
+        // The high watermark may be in the middle of a transaction.
+        if at == At::Last(0) && isolation == Isolation::Committed {
+            return self.fetch.stable_end(found, context).await;
+        }
         let position = v1::Position { at: Some(at) };
         Ok(self
             .router

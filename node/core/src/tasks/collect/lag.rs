@@ -3,8 +3,8 @@
 use super::number;
 use crate::config::keys;
 use crate::core::Core;
-use crate::metrics::scrape::{counters, gauges};
-use prometheus_client::encoding::DescriptorEncoder;
+use crate::metrics::scrape::{counters, gauges, single};
+use prometheus_client::{encoding::DescriptorEncoder, metrics::counter::ConstCounter};
 use std::fmt;
 
 /// As of the coordinators' last look.
@@ -17,6 +17,9 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
     let help = "Age of the oldest message that a consumer group has not read; 0 if there is none, or no offset is committed";
     let seconds = lags().map(|lag| (labels(lag), lag.age_ms as f64 / 1000.0));
     gauges(encoder, "group_lag_seconds", help, seconds)?;
+    let help = "Abandoned consumer groups that this node deleted to make room for others";
+    let evicted = ConstCounter::new(core.parts.shards.evicted());
+    single(encoder, "groups_evicted", help, &evicted)?;
     encode_memberships(encoder, core)
 }
 

@@ -100,6 +100,7 @@ enum Target {
     End,
     Offset(#[serde(deserialize_with = "decimal")] u64),
     TimeUs(u64),
+    Shift(i64),
 }
 
 pub(super) async fn reset_group(
@@ -107,13 +108,14 @@ pub(super) async fn reset_group(
     reset: Reset,
     context: &CallContext,
 ) -> Result<Value, Failure> {
-    let at = match reset.to {
-        Target::Start => At::First(true),
-        Target::End => At::Last(0),
-        Target::Offset(offset) => At::Offset(offset),
-        Target::TimeUs(time) => At::TimestampUs(time),
+    let (at, shift) = match reset.to {
+        Target::Start => (Some(At::First(true)), None),
+        Target::End => (Some(At::Last(0)), None),
+        Target::Offset(offset) => (Some(At::Offset(offset)), None),
+        Target::TimeUs(time) => (Some(At::TimestampUs(time)), None),
+        Target::Shift(by) => (None, Some(by)),
     };
-    let (to, dry_run) = (Some(v1::Position { at: Some(at) }), reset.dry_run);
+    let (to, dry_run) = (Some(v1::Position { at }), reset.dry_run);
     let (group, topic) = (reset.group, reset.topic);
     let response = if reset.queue {
         let partitions = Vec::from_iter(reset.partition);
@@ -124,6 +126,7 @@ pub(super) async fn reset_group(
             to,
             dry_run,
             by_record_time: reset.by_record_time,
+            shift,
         };
         act(core, request, None, context).await?
     } else {
@@ -139,6 +142,7 @@ pub(super) async fn reset_group(
             to,
             dry_run,
             by_record_time: reset.by_record_time,
+            shift,
         };
         act(core, request, None, context).await?
     };

@@ -254,13 +254,14 @@ async fn read<T: DeserializeOwned>(body: Body) -> Result<T, Failure> {
 /// A number that is written as a string.
 fn decimal<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     let text = String::deserialize(from)?;
-    let problem = |_| {
+    // Rust would read `+1` as 1.
+    let number = text.parse().ok().filter(|_| !text.starts_with('+'));
+    number.ok_or_else(|| {
         D::Error::custom(format!(
             "\"{text:.32}\" is not a number from 0 to {}",
             u64::MAX
         ))
-    };
-    text.parse().map_err(problem)
+    })
 }
 
 fn invalid(message: String) -> Failure {

@@ -243,8 +243,10 @@ pub(super) async fn end(call: &Call, request: EndTxnRequest) -> EndTxnResponse {
     }
     response.with_error_code(match failure.subreason() {
         // A restored Flink job commits its last transactions again. If the id is gone, it continues after this code, but fails
-        // for ever on Kafka's INVALID_PRODUCER_ID_MAPPING.
-        Some(Subreason::TransactionalIdNotFound) => Kafka::InvalidTxnState.code(),
+        // for ever on Kafka's INVALID_PRODUCER_ID_MAPPING. An abort gets Kafka's code, after which librdkafka takes the id anew.
+        Some(Subreason::TransactionalIdNotFound) if request.committed => {
+            Kafka::InvalidTxnState.code()
+        }
         Some(Subreason::TransactionAborted) if raises_epoch => Kafka::InvalidTxnState.code(),
         _ => code(call, &failure, 2),
     })

@@ -1,7 +1,8 @@
 //! Every key but the `[[listener]]` tables: its constant and type, name, kind with its range, default and meaning.
 
 use super::typed::{
-    ADDRESS, ADDRESSES, BOOLEAN, Shape, TEXT, choice, duration, integer, keys, optional_size, size,
+    ADDRESS, ADDRESSES, BOOLEAN, Shape, TEXT, choice, duration, integer, keys, optional_duration,
+    optional_size, size,
 };
 use crate::config::HostPort;
 use std::time::Duration;
@@ -207,8 +208,8 @@ keys! {
     KAFKA_IDLE_TIMEOUT: Duration = "kafka.idle_timeout", duration(100 * MS, 24 * 3600 * SECOND), "600s",
         "A Kafka connection without a request for this long is closed.";
 
-    GROUPS_FORGET_AFTER: Duration = "groups.forget_after", duration(60 * SECOND, 3650 * 24 * 3600 * SECOND), "7d",
-        "A consumer group that has had no member and no commit for this long is deleted with its offsets. A queue is not.";
+    GROUPS_FORGET_AFTER: Option<Duration> = "groups.forget_after", optional_duration(60 * SECOND, 3650 * 24 * 3600 * SECOND), "",
+        "A consumer group that has had no member and no commit for this long is deleted with its offsets. A queue is not. Unset, offsets stay until abandoned groups crowd groups.max_state_bytes.";
     GROUPS_MAX_STATE_BYTES: u64 = "groups.max_state_bytes", size(64 * KIB, 48 * MIB), "32MiB",
         "Size of each of the 8 partitions of @groups above which new consumer groups are refused; existing ones continue. A coordinator writes this and the next two settings to its log, so use the same on every node.";
     GROUPS_MAX_MEMBERS: u64 = "groups.max_members", integer(1, 10_000), "1000",

@@ -53,6 +53,12 @@ pub(super) const fn duration(min: u64, max: u64) -> Shape<Duration> {
     Shape(Kind::Duration { min, max }, Settings::duration)
 }
 
+pub(super) const fn optional_duration(min: u64, max: u64) -> Shape<Option<Duration>> {
+    Shape(Kind::Duration { min, max }, |settings, path| {
+        settings.text(path).map(|_| settings.duration(path))
+    })
+}
+
 /// Read in lower case.
 pub(super) const fn choice(of: &'static [&'static str]) -> Shape<Option<String>> {
     Shape(Kind::Choice(of), |settings, path| {

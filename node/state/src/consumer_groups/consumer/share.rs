@@ -51,11 +51,7 @@ impl GroupsState {
     }
 
     /// Refuses what only consumer groups do. Kafka's error code depends on the request, so the caller chooses the reason.
-    pub(in crate::consumer_groups) fn check_not_share(
-        &self,
-        name: &str,
-        reason: Reason,
-    ) -> Result<(), Refusal> {
+    pub fn check_not_share(&self, name: &str, reason: Reason) -> Result<(), Refusal> {
         if self.group(name).is_some_and(Group::is_share) {
             let text = format!("{name:?} is a share group, not a consumer group");
             return Err(Refusal::new(reason, text));

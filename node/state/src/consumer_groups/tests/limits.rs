@@ -62,6 +62,79 @@ fn a_state_that_was_full_takes_its_share_of_100_000_groups_once_limits_are_set()
     assert!(GroupsState::from_record(envelope::decode(snapshot).unwrap()) == state);
 }
 
+/// Commits offset 1 in each of 30 partitions.
+fn commit_all(state: &mut GroupsState, group: &str, stamp_us: u64) {
+    let mut command = commit(group, 30, 0, 1);
+    if let Command::Commit(commit) = &mut command {
+        let offsets = &mut commit.topics[0].offsets;
+        let first = offsets[0].clone();
+        offsets.extend((1..30).map(|partition| NewOffset {
+            partition,
+            ..first.clone()
+        }));
+    }
+    assert_eq!(state.apply(&command, stamp_us).done, Ok(()), "{group}");
+}
+
+/// What would give way if all groups were abandoned.
+fn evictions(state: &GroupsState, starts: &LogStarts) -> Vec<String> {
+    let chosen = state.choose_evictions(state.groups().iter().collect(), starts);
+    chosen.into_iter().map(|(name, _)| name.clone()).collect()
+}
+
+#[test]
+fn a_share_of_100_000_abandoned_groups_that_does_not_fit_evicts_only_its_oldest() {
+    let mut state = limited();
+    commit_all(&mut state, "billing", 0);
+    let share = 100_000 / u64::from(GROUPS_PARTITIONS);
+    let name = |number: u64| format!("console-consumer-{number}");
+    for number in 1..=share {
+        commit_all(&mut state, &name(number), number);
+        if number % 500 == 0 {
+            for group in evictions(&state, &LogStarts::new()) {
+                let idle_since_us = None;
+                let delete = DeleteGroup {
+                    group,
+                    idle_since_us,
+                };
+                state.delete(&delete).unwrap();
+            }
+            assert_eq!(state.crowding(), 0);
+        }
+    }
+    let kept = state.groups().len() as u64 - 1;
+    assert!((7000..8000).contains(&kept), "{kept}");
+    assert!(state.group("billing").is_some());
+    assert!((share - kept + 1..=share).all(|number| state.group(&name(number)).is_some()));
+}
+
+#[test]
+fn a_group_that_retention_has_passed_gives_way_first() {
+    let mut state = limited();
+    for (group, next_offset) in [("old-1", 5), ("old-2", 5), ("passed", 4)] {
+        state.apply(&commit(group, 1, 0, next_offset), 10 - next_offset);
+    }
+    state.set_limits(GroupLimits {
+        state_bytes: state.bytes() * 5 / 4,
+        ..state.limits().unwrap()
+    });
+    assert_eq!(evictions(&state, &[((1, 0), 5)].into()), ["passed"]);
+    assert_eq!(evictions(&state, &LogStarts::new()), ["old-2"]);
+}
+
+#[test]
+fn a_group_counts_the_partitions_that_it_has_yet_to_take_on() {
+    let mut state = limited();
+    state.apply(&join("g", 3), 1);
+    let other = TopicFacts {
+        name: "other".into(),
+        topic_id: 2,
+        partitions: 10,
+    };
+    let group = state.group("g").unwrap();
+    assert_eq!(group.partitions_with(&[facts(5), other]), 15);
+}
+
 fn join_and_leave(state: &mut GroupsState, group: &str, stamp_us: u64) {
     assert_eq!(state.apply(&join(group, 1), stamp_us).done, Ok(()));
     let (group, member_ids) = (group.into(), vec!["a".into()]);

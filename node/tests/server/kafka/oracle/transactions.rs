@@ -290,7 +290,9 @@ impl Producer {
         let mut request = requests::end_transaction(&self.name, self.id, epoch, commit);
         if side.one_in(20) {
             request.transactional_id = text(&side.name("none"));
-            side.step("unknown-id", 0..=4, &request).await;
+            let verdict = if commit { "commit" } else { "abort" };
+            side.step(&format!("unknown-id-{verdict}"), 0..=4, &request)
+                .await;
             return;
         }
         let state = match self.committed {

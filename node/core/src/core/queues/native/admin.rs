@@ -4,7 +4,11 @@ use super::Queues;
 use crate::{
     access::{Resource, Right},
     core::queues::{QueueDetail, status::Blocker},
-    core::{ask_each, coordinator::Seek, queues::QueueStatus},
+    core::{
+        ask_each,
+        coordinator::{Seek, Target},
+        queues::QueueStatus,
+    },
     failure::{Failure, Reason},
     queues::{EndPauses, Phase, QueueChange},
     request::context::CallContext,
@@ -55,23 +59,24 @@ impl Queues {
         context: &CallContext,
     ) -> Result<v1::SeekGroupResponse, Failure> {
         let v1::ResetQueueRequest { group, topic, .. } = &request;
-        let position = request.to.filter(|to| to.at.is_some());
-        let position = position.ok_or_else(|| Failure::invalid("to", "is required"))?;
+        let target = Target::of(request.to, request.shift)?;
         self.find_queue(group, context).await?;
         let partitions = self
             .router
             .chosen_partitions(topic, &request.partitions, context)
             .await?;
-        let seek = Seek::new(position, request.by_record_time, request.dry_run, context);
-        let places = partitions.iter();
-        let places = Vec::from_iter(places.map(|found| self.groups.seek_place(found, &seek)));
-        let places = ask_each(places).await;
         let before = self
             .describe_queues(group, QueueDetail::Backlog, context)
             .await?
             .into_iter();
         let before = before.filter(|one| one.topic == *topic);
         let before = btree::map(before.map(|one| (one.partition, one)));
+        let seek = Seek::new(target, request.by_record_time, request.dry_run, context);
+        let places = Vec::from_iter(partitions.iter().map(|found| {
+            let present = before.get(&found.index).map(|one| one.start_offset);
+            self.groups.seek_place(found, present, &seek)
+        }));
+        let places = ask_each(places).await;
         let (mut results, mut offsets) = (Vec::new(), Vec::new());
         for (found, place) in partitions.into_iter().zip(places) {
             let mut result = v1::SeekResult {

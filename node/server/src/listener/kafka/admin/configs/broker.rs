@@ -184,7 +184,7 @@ fn facts(core: &Core, replication: u32) -> Vec<Config> {
         fact("log.retention.hours", Int, &-1, "Retention is unlimited unless a topic sets it."),
         fact("num.partitions", Int, &node.get(keys::KAFKA_DEFAULT_PARTITIONS), "The node setting kafka.default_partitions."),
         fact("offset.metadata.max.bytes", Int, &MAX_METADATA_BYTES, FIXED),
-        fact("offsets.retention.minutes", Int, &(node.get(keys::GROUPS_FORGET_AFTER).as_secs() / 60), "The node setting groups.forget_after."),
+        fact("offsets.retention.minutes", Int, &node.get(keys::GROUPS_FORGET_AFTER).map_or(i32::MAX as u64, |after| after.as_secs() / 60), "The node setting groups.forget_after; the highest value if that is not set."),
         fact("offsets.topic.num.partitions", Int, &GROUPS_PARTITIONS, FIXED),
         fact("offsets.topic.replication.factor", Int, &replication, REPLICAS),
         fact("remote.log.storage.system.enable", Boolean, &core.controller().sections.tiering.url.is_some(), "Whether `imprint cluster tiering` has set a bucket."),

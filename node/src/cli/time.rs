@@ -99,7 +99,7 @@ impl StartAt {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TrimBefore {
     written: String,
-    pub at: StartAt,
+    at: StartAt,
 }
 
 impl TrimBefore {

@@ -240,13 +240,18 @@ fn a_range_that_was_trimmed_is_reported() {
 }
 
 #[test]
-fn trimming_before_a_future_time_warns() {
+fn trimming_before_a_future_time_is_refused() {
     let live = Live::start(1);
     live.ok("topic create t");
-    let trim = |time: &str| live.run(&format!("topic trim t --dry-run --before {time}"), "");
-    assert_reports(&trim("@1700000000000s"), 0, "in the future (check the unit");
-    assert_reports(&trim("@2999-01-01"), 0, "in the future (2999-01-01");
+    live.pipe("produce t", "kept\n");
+    let trim = |time: &str| live.run(&format!("topic trim t -y --before {time}"), "");
+    for time in ["@1700000000000s", "@2999-01-01"] {
+        let output = trim(time);
+        assert_ne!(status(&output), 0);
+        assert!(stderr(&output).contains("in the future"), "{time}");
+    }
     assert_eq!(stderr(&trim("-7d")), "");
+    assert_eq!(live.ok("consume t -e"), "kept\n");
 }
 
 #[test]

@@ -30,9 +30,6 @@ pub struct TrimArgs {
 
 /// Trims, or says what would go.
 pub(super) async fn run(context: &Context, args: TrimArgs) -> Result<(), CliError> {
-    args.before
-        .at
-        .warn_if_future("--before", "every message is selected for deletion");
     let trim = TrimTopic {
         topic: args.name,
         partitions: args.partitions.numbers(),

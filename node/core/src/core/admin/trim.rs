@@ -20,7 +20,7 @@ use crate::{
     request::context::CallContext,
     version::TOPIC_PROTECTION,
 };
-use imprint_proto::v1;
+use imprint_proto::v1::{self, position::At};
 use std::{sync::Arc, time::Duration};
 
 /// Markers follow a moment after their commit is acknowledged, so a trim waits this long for them.
@@ -36,7 +36,7 @@ impl Admin {
         self.node.check_not_stopping()?;
         check_not_internal(&request.topic)?;
         self.node.check_formed()?;
-        check_given(request.before.as_ref())?;
+        check_before(request.before, self.clock.now_micros())?;
         let found = self
             .router
             .find(&request.topic, request.partition, context)
@@ -146,7 +146,7 @@ impl Admin {
         context: &CallContext,
     ) -> Result<v1::TrimTopicResponse, Failure> {
         self.node.check_not_stopping()?;
-        check_given(request.before.as_ref())?;
+        check_before(request.before, self.clock.now_micros())?;
         let wanted = self
             .router
             .chosen_partitions(&request.topic, &request.partitions, context)
@@ -207,12 +207,12 @@ async fn wait_stable(replica: &dyn Replica, wanted: u64, context: &CallContext) 
 }
 
 /// Nobody trims by leaving a field out.
-fn check_given(before: Option<&v1::Position>) -> Result<(), Failure> {
-    if before.is_some_and(|before| before.at.is_some()) {
-        return Ok(());
+fn check_before(before: Option<v1::Position>, now_us: u64) -> Result<(), Failure> {
+    match before.and_then(|before| before.at) {
+        None => Err(Failure::invalid("before", "is required")),
+        Some(At::TimestampUs(time_us)) => position::check_not_future("before", time_us, now_us),
+        Some(_) => Ok(()),
     }
-    let problem = "is required";
-    Err(Failure::invalid("before", problem))
 }
 
 fn trimmed(

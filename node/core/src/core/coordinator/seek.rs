@@ -5,11 +5,10 @@
 
 use super::Coordinator;
 use crate::{
-    core::routing::lookup::Found,
+    core::routing::{lookup::Found, position::check_not_future},
     failure::{Failure, Reason},
     forward::ops::PlaceState,
     request::context::CallContext,
-    retention::format,
     version::RECORD_TIME_SEEK,
 };
 use imprint_proto::v1::{self, position::At};
@@ -17,9 +16,6 @@ use std::time::Duration;
 
 /// What a dry run spends on record times that it only shows. The search may read whole segments.
 const SHOW_WITHIN: Duration = Duration::from_secs(3);
-
-/// A time this little ahead may be clock skew.
-const SKEW_US: u64 = 60_000_000;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Target {
@@ -139,13 +135,9 @@ impl Coordinator {
         } else if let Some(showing) = &seek.showing {
             by_record_time = search(showing).await.ok();
         }
-        let ahead_us = time_us.saturating_sub(self.clock.now_micros());
-        if ahead_us > SKEW_US && offset >= place.commit {
-            let problem = format!(
-                "the time is {} in the future, and would skip every message: check its unit, or use the position `end`",
-                format::duration(ahead_us)
-            );
-            return Err(Failure::invalid("to", problem));
+        // Records may have timestamps in the future.
+        if offset >= place.commit {
+            check_not_future("to", time_us, self.clock.now_micros())?;
         }
         let end = self.fetch.stable_end(found, context).await?;
         let stable = |offset: u64| offset.min(end.max(place.start));

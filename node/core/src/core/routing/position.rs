@@ -4,8 +4,25 @@ use super::leader::read_failure_at;
 use crate::{
     backend::{LogOffsets, Replica},
     failure::Failure,
+    retention::format,
 };
 use imprint_proto::v1::{self, position::At};
+
+/// A time this little ahead may be clock skew.
+const SKEW_US: u64 = 60_000_000;
+
+/// Refuses a time that lies after every message, as one in the wrong unit does.
+pub(crate) fn check_not_future(field: &str, time_us: u64, now_us: u64) -> Result<(), Failure> {
+    let ahead_us = time_us.saturating_sub(now_us);
+    if ahead_us <= SKEW_US {
+        return Ok(());
+    }
+    let problem = format!(
+        "the time is {} in the future, after every message: check its unit, or use the position `end`",
+        format::duration(ahead_us)
+    );
+    Err(Failure::invalid(field, problem))
+}
 
 /// Whether the caller named the offset itself.
 pub(crate) fn is_named(position: Option<&v1::Position>) -> bool {

@@ -146,7 +146,7 @@ async fn times_and_counts_become_offsets_and_a_dry_run_changes_nothing() {
         (At::Last(0), 10),
         (At::Last(4), 6),
         (At::TimestampUs(1_000_004), 4),
-        (At::TimestampUs(u64::MAX), 10),
+        (At::TimestampUs(2_000_000), 10),
         (At::First(true), 0),
     ] {
         let request = v1::TrimPartitionRequest {

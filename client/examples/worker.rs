@@ -18,7 +18,7 @@ pub async fn work(client: Client, stop: impl Future) -> Result<(), Box<dyn Error
             Some(address) if send_email(address).await.is_ok() => {
                 worker.accept_and_take_next(job).await
             }
-            // It comes again after the queue's backoff, or at once if there is none.
+            // It comes again after the queue's backoff.
             Some(_) => job.release().await,
         };
         if let Err(error) = acknowledged {

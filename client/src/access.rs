@@ -48,8 +48,8 @@ impl Access {
     /// Deletes a user with their tokens and ACLs.
     ///
     /// # Errors
-    /// `USER_NOT_FOUND`, or one of the [common errors](ClientError#common-errors). If the outcome is unknown, the user may
-    /// have been deleted.
+    /// `USER_NOT_FOUND`, `USER_IN_USE` if a queue writes dead letters with their rights, or one of the [common
+    /// errors](ClientError#common-errors). If the outcome is unknown, the user may have been deleted.
     pub async fn delete_user(&self, name: &str) -> Result<(), ClientError> {
         let request = v1::DeleteUserRequest { name: name.into() };
         self.client

@@ -398,6 +398,15 @@ impl Client {
         Ok(self.start_producer(topic, &found, limits, options, None))
     }
 
+    /// A producer whose messages may pass the topic's limit by the headers of a dead letter.
+    pub(crate) async fn dead_letter_producer(&self, topic: &str) -> Result<Producer, ClientError> {
+        let (found, mut limits) = self.producer_metadata(topic).await?;
+        let extra = imprint_proto::limits::DEAD_LETTER_BYTES;
+        limits.max_batch_bytes = limits.max_batch_bytes.saturating_add(extra);
+        limits.max_user_headers_bytes = limits.max_user_headers_bytes.saturating_add(extra as u32);
+        Ok(self.start_producer(topic, &found, limits, ProducerOptions::default(), None))
+    }
+
     async fn producer_metadata(
         &self,
         topic: &str,

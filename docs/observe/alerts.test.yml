@@ -393,6 +393,21 @@ tests:
               runbook_url: docs/monitoring.md#client-alerts
       - {alertname: ImprintQueueTrimmed, eval_time: 25m}
 
+  - name: a queue keeps a message until it is retried
+    interval: 1m
+    input_series:
+      - {series: 'imprint_queue_kept_messages{job="imprint", instance="a", group="q", topic="t", partition="0"}', values: 0x2 1x10 0x10}
+    alert_rule_test:
+      - {alertname: ImprintQueueKeepsMessages, eval_time: 5m}
+      - alertname: ImprintQueueKeepsMessages
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, group: q, topic: t}
+            exp_annotations:
+              summary: "Queue q keeps messages of t that have failed too often."
+              runbook_url: docs/monitoring.md#client-alerts
+      - {alertname: ImprintQueueKeepsMessages, eval_time: 20m}
+
   - name: a queue drops a message
     interval: 1m
     input_series:

@@ -191,6 +191,14 @@ groups:
           summary: "Queue {{ $labels.group }} makes no progress in {{ $labels.topic }}/{{ $labels.partition }}."
           runbook_url: docs/monitoring.md#client-alerts
 
+      - alert: ImprintQueueKeepsMessages
+        expr: max by (job, group, topic) (imprint_queue_kept_messages) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Queue {{ $labels.group }} keeps messages of {{ $labels.topic }} that have failed too often."
+          runbook_url: docs/monitoring.md#client-alerts
+
       - alert: ImprintQueueDropsMessages
         expr: max by (job, group, topic) (increase(imprint_queue_dropped_total[15m])) > 0
         labels: {severity: warning}

@@ -217,6 +217,7 @@ export interface Queue {
     delivery_limit: number;
     max_in_flight: number;
     dead_letter_topic: string;
+    drops_exhausted: boolean;
     backoff_ms: number[];
     delay_ms: number;
     ordered: boolean;
@@ -236,6 +237,8 @@ export interface QueuePartition {
   rejected: number;
   exhausted: number;
   dropped: number;
+  kept: number;
+  first_kept: string | null;
   dead_letter_error: string;
   waiting: number;
   delayed: number | null;

@@ -19,6 +19,10 @@ pub const GRPC_WRAPPER_BYTES: u64 = 4 * KIB;
 /// Bytes of a batch, header included: the most that passes gRPC clients which keep their defaults.
 pub const DEFAULT_MAX_BATCH_BYTES: u64 = GRPC_DEFAULT_MESSAGE_BYTES - GRPC_WRAPPER_BYTES;
 
+/// Bytes by which a batch with a single dead letter may pass its topic's limit, for the headers that name its origin. With them, a
+/// batch of the default size still passes gRPC clients.
+pub const DEAD_LETTER_BYTES: u64 = 3 * KIB;
+
 /// The limit on a batch's uncompressed survivors, unless it has only one. Leaves space for the wrapper and a new extra.
 pub(crate) const MAX_SURVIVOR_BYTES: usize = DEFAULT_MAX_BATCH_BYTES as usize - 1024;
 

@@ -1,7 +1,7 @@
 //! Copies messages that cannot be handled to a dead-letter topic.
 //!
-//! The copy keeps the payload, key and headers, and gains headers for its origin and the failure. If it then exceeds a limit,
-//! it is truncated and marked as such, so that an oversized message cannot block its partition.
+//! The copy keeps the payload, key and headers, and gains headers for its origin and the failure. It is never cut: the
+//! server allows for those headers, and a message that is too large for the topic anyway is an error.
 //!
 //! The original is finished only after the copy is stored. A crash, or a send of unknown outcome, can therefore duplicate the
 //! copy.
@@ -10,15 +10,13 @@ use super::error::GroupError;
 use super::received::Received;
 use crate::client::Client;
 use crate::partition::TopicPartition;
-use crate::producer::{Delivery, KEY_HEADER, NewMessage, ProduceError, Producer, ProducerOptions};
-use imprint_proto::batch::{
-    BuildError, HeadersError, PRODUCER_HEADER_KEY, UserHeader, UserHeaderView, user_headers,
-};
+use crate::producer::{Delivery, KEY_HEADER, NewMessage, ProduceError, Producer};
+use imprint_proto::batch::{PRODUCER_HEADER_KEY, UserHeader, UserHeaderView, user_headers};
 use std::sync::Arc;
 
 /// The prefix of the text headers added to a dead letter. `imprint.dead.topic`, `.partition` and `.offset` locate the
-/// original; `.group`, `.deliveries` and `.reason` describe the failure. `.cut` is present if the copy was truncated, and says
-/// how much was kept.
+/// original; `.group`, `.deliveries` and `.reason` describe the failure. `.cut` marks a copy that an earlier release
+/// truncated.
 pub const DEAD_LETTER_HEADERS: &str = "imprint.dead.";
 
 /// Whether a header describes a dead letter, whether a consumer group wrote it or a queue. A new dead letter keeps none of these,
@@ -69,7 +67,7 @@ impl DeadLetterProducer {
         letters: &DeadLetters,
     ) -> Result<DeadLetterProducer, GroupError> {
         let topic: Arc<str> = Arc::from(&*letters.topic);
-        let producer = client.producer(&topic, ProducerOptions::default()).await;
+        let producer = client.dead_letter_producer(&topic).await;
         Ok(DeadLetterProducer {
             max_deliveries: letters.max_deliveries.max(1),
             producer: producer.map_err(|error| dead_letter_error(&topic, error.into()))?,
@@ -112,94 +110,18 @@ impl DeadLetterProducer {
             ("reason", truncate_reason(why).to_owned()),
         ]
         .map(|(name, value)| (format!("{DEAD_LETTER_HEADERS}{name}"), value));
-        let mut content = DeadLetterContent::of(message);
-        loop {
-            let missing = (
-                format!("{DEAD_LETTER_HEADERS}cut"),
-                content.describe_truncation(message),
-            );
-            let added = told.iter().chain([&missing]);
-            let added = added
-                .filter(|(_, value)| !value.is_empty())
-                .map(|(name, value)| UserHeader::text(name, value));
-            let kept = content.headers.iter().map(|header| header.decoded());
-            let headers: Vec<UserHeader<'_>> = kept.chain(added).collect();
-            let copy = NewMessage {
-                key: message.key(),
-                payload: content.payload,
-                headers: &headers,
-                ..NewMessage::default()
-            };
-            match self.producer.send(copy).await {
-                Ok(delivery) => return Ok(delivery),
-                Err(ProduceError::Message(error)) if content.shrink(&error) => {}
-                Err(error) => return Err(dead_letter_error(&self.topic, error)),
-            }
-        }
-    }
-}
-
-/// The part of a message's payload and headers that goes into its dead letter.
-struct DeadLetterContent<'a> {
-    payload: &'a [u8],
-    headers: Vec<UserHeaderView<'a>>,
-}
-
-/// Bytes reserved for the `imprint.dead.cut` header.
-const TRUNCATION_HEADER_BYTES: u64 = 150;
-
-impl<'a> DeadLetterContent<'a> {
-    fn of(message: &'a Received) -> DeadLetterContent<'a> {
-        DeadLetterContent {
+        let added = told.iter().filter(|(_, value)| !value.is_empty());
+        let added = added.map(|(name, value)| UserHeader::text(name, value));
+        let kept = headers_to_copy(message).map(|header| header.decoded());
+        let headers = Vec::from_iter(kept.chain(added));
+        let copy = NewMessage {
+            key: message.key(),
             payload: &message.payload,
-            headers: headers_to_copy(message).collect(),
-        }
-    }
-
-    /// Truncates the payload or drops headers to meet the limit in `error`. Returns false if that cannot help.
-    fn shrink(&mut self, error: &BuildError) -> bool {
-        match error {
-            BuildError::BatchFull { bytes, limit } if !self.payload.is_empty() => {
-                let excess = bytes.saturating_sub(*limit) + TRUNCATION_HEADER_BYTES;
-                let excess = usize::try_from(excess).unwrap_or(usize::MAX);
-                let kept = self.payload.len().saturating_sub(excess);
-                self.payload = &self.payload[..kept];
-                true
-            }
-            BuildError::UserHeaders(HeadersError::BlockTooLong { len, limit }) => {
-                let mut excess = len.saturating_sub(u64::from(*limit)) + TRUNCATION_HEADER_BYTES;
-                let before = self.headers.len();
-                while excess > 0
-                    && let Some(header) = self.headers.pop()
-                {
-                    let bytes = header.key.len() + header.value.len();
-                    excess = excess.saturating_sub(bytes as u64);
-                }
-                self.headers.len() < before
-            }
-            // The original was written under higher limits: drop all its headers.
-            BuildError::BatchFull { .. } | BuildError::UserHeaders(_) => {
-                !std::mem::take(&mut self.headers).is_empty()
-            }
-            _ => false,
-        }
-    }
-
-    /// The value of the `imprint.dead.cut` header; empty if nothing was cut.
-    fn describe_truncation(&self, message: &Received) -> String {
-        let mut missing = Vec::new();
-        let (here, all) = (self.payload.len(), message.payload.len());
-        if here < all {
-            missing.push(format!("the payload's first {here} of {all} bytes"));
-        }
-        let (here, all) = (self.headers.len(), headers_to_copy(message).count());
-        if here < all {
-            missing.push(format!("{here} of {all} headers"));
-        }
-        match missing.is_empty() {
-            true => String::new(),
-            false => format!("only {}", missing.join(" and ")),
-        }
+            headers: &headers,
+            ..NewMessage::default()
+        };
+        let sent = self.producer.send(copy).await;
+        sent.map_err(|error| dead_letter_error(&self.topic, error))
     }
 }
 

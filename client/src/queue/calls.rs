@@ -153,8 +153,8 @@ impl Queues {
         Ok(self.client.ask_with(request, policy).await?.results)
     }
 
-    /// Makes the messages that wait for a retry due now, also while workers run, and returns their number. It covers all topics
-    /// that the caller may describe, or one topic's `partitions`, where none means all.
+    /// Makes the messages that wait for a retry due now and delivers the kept ones again, also while workers run, and returns
+    /// their number. It covers all topics that the caller may describe, or one topic's `partitions`, where none means all.
     ///
     /// # Errors
     /// `GROUP_NOT_FOUND`, `TOPIC_NOT_FOUND`, `FEATURE_INACTIVE` before logical version 7, or one of the [common

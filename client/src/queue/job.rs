@@ -47,6 +47,7 @@ pub struct Job {
     locks: Arc<Locks>,
     /// The delivery limit, if the queue has no dead-letter topic.
     drops_at: Option<u32>,
+    keeps_exhausted: bool,
     has_backoff: bool,
 }
 
@@ -81,6 +82,7 @@ impl Job {
             expiry,
             locks: Arc::clone(locks),
             drops_at: reply.drops.then_some(reply.delivery_limit),
+            keeps_exhausted: reply.keeps_exhausted,
             has_backoff: reply.has_backoff,
         }
     }
@@ -93,7 +95,8 @@ impl Job {
         self.finish(Verdict::Accept).await
     }
 
-    /// Returns the message to the queue for another attempt, after the queue's backoff. At the delivery limit it is dead-lettered instead.
+    /// Returns the message to the queue for another attempt, after the queue's backoff. At the delivery limit it is dead-lettered or
+    /// kept instead.
     ///
     /// # Errors
     /// See [`AckError`]. The message returns anyway when its lock expires.
@@ -110,13 +113,19 @@ impl Job {
         self.locks.undo(claims, self.deliveries).await
     }
 
-    /// Whether this verdict loses the message: it is rejected or at the delivery limit, and the queue has no dead-letter topic.
+    /// Whether this verdict loses the message: the queue has no dead-letter topic, and the message is rejected, or at the delivery
+    /// limit of a queue that drops those.
     pub fn is_dropped_by(&self, verdict: Verdict) -> bool {
         self.drops_at.is_some_and(|limit| match verdict {
             Verdict::Accept => false,
-            Verdict::Release => self.deliveries >= limit,
+            Verdict::Release => self.deliveries >= limit && !self.keeps_exhausted,
             Verdict::Reject => true,
         })
+    }
+
+    /// Whether a release ends its deliveries, so that the queue keeps it until [`Queues::retry`](crate::Queues::retry).
+    pub fn is_kept_by_release(&self) -> bool {
+        self.keeps_exhausted && self.drops_at.is_some_and(|limit| self.deliveries >= limit)
     }
 
     /// Whether the queue has a backoff, so that the server pauses a released message.

@@ -411,8 +411,8 @@ async fn a_dead_letter_is_sent_once_however_often_its_waiter_gives_up() {
     assert_eq!(log.lock().unwrap().next_offset, 3);
 }
 
-/// A message that was given up, and its copy.
-async fn given_up(payload: &[u8], headers: &[UserHeader<'_>]) -> (Received, Received) {
+/// What follows the last failure of the largest such message.
+async fn given_up(payload: &[u8], headers: &[UserHeader<'_>]) -> Result<Received, GroupError> {
     let (_server, client, _log, options, _heard) = group_of(1, 0).await;
     let producer = client.producer("t", ProducerOptions::default()).await;
     let producer = producer.unwrap();
@@ -436,34 +436,23 @@ async fn given_up(payload: &[u8], headers: &[UserHeader<'_>]) -> (Received, Rece
         }
     }
     let mut group = join(&client, &counting(options)).await;
-    let failed = fail_next(&mut group).await;
+    fail_next(&mut group).await;
     let letter = tokio::time::timeout(PATIENCE, group.next()).await;
-    (failed, letter.expect("a copy").unwrap())
+    letter.expect("a copy or an error")
 }
 
 #[tokio::test]
-async fn a_message_that_leaves_no_room_for_its_story_is_given_up_without_its_end() {
-    let cut = |letter: &Received| {
-        let cut = letter.header(&format!("{}cut", group::DEAD_LETTER_HEADERS));
-        String::from_utf8(cut.expect("it says so").to_vec()).unwrap()
-    };
+async fn a_dead_letter_that_the_server_refuses_for_its_size_is_an_error_and_is_not_cut() {
     let payload = vec![b'p'; BatchLimits::default().max_batch_bytes as usize];
-    let (failed, letter) = given_up(&payload, &[]).await;
-    assert!(failed.payload.starts_with(&letter.payload) && letter.payload.len() > 4_000_000);
-    let (here, all) = (letter.payload.len(), failed.payload.len());
-    let expected = format!("only the payload's first {here} of {all} bytes");
-    assert_eq!(cut(&letter), expected);
-
     let value = "v".repeat(200);
     let headers = vec![UserHeader::text("h", &value); 1000];
-    let (failed, letter) = given_up(b"x", &headers).await;
-    assert_eq!(failed.payload, letter.payload);
-    let all = failed.headers().count();
-    assert!(
-        cut(&letter).ends_with(&format!(" of {all} headers")),
-        "{}",
-        cut(&letter)
-    );
+    for (payload, headers) in [(&payload[..], &[][..]), (b"x", &headers)] {
+        let next = given_up(payload, headers).await.map(|letter| letter.offset);
+        assert!(
+            matches!(next, Err(GroupError::DeadLetter { .. })),
+            "{next:?}"
+        );
+    }
 }
 
 #[tokio::test]

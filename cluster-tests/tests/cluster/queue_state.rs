@@ -216,14 +216,19 @@ async fn dead_letters_wait_for_their_topic_and_name_their_origin() {
     cluster
         .create_topic("dead", &[("max_batch_bytes", "64KiB")])
         .await;
+    let is_too_small =
+        |state: &v1::QueuePartition| state.dead_letter_error.contains("higher max_batch_bytes");
+    member.wait_for("the large one waits", is_too_small).await;
+    run(&cluster, "topic alter dead --set max_batch_bytes=1MiB");
     wait_drained(&member, 3).await;
+    let large = format!("key:{}", "x".repeat(100_000));
     let letter = |copy: &str, offset: u64, count: u32, cause: &str| {
         let origin = format!("topic=jobs,partition=0,offset={offset},group=jobs");
         format!("{copy}:{origin},delivery.count={count},message=Offset {cause}.")
     };
     let expected = [
         letter("key:rejected", 0, 1, "rejected by client"),
-        letter(":", 1, 1, "rejected by client"),
+        letter(&large, 1, 1, "rejected by client"),
         letter(
             "key:timed out",
             2,

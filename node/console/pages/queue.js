@@ -47,6 +47,8 @@ export function queueView(history, name) {
       numeric("Accepted", (one) => one.accepted),
       numeric("Rejected", (one) => one.rejected),
       numeric("Exhausted", (one) => one.exhausted),
+      numeric("Kept", (one) => one.kept),
+      { title: "First kept", numeric: true, cell: (one) => messageLink(one.topic, one.partition, one.first_kept) },
     ],
     (one, filter) => one.topic.toLowerCase().includes(filter),
   );
@@ -66,6 +68,7 @@ export function queueView(history, name) {
     const unknown = data.partitions.filter((one) => one.start !== null && one.backlog === null).length;
     const stuck = data.partitions.find((one) => one.dead_letter_error);
     const dropped = sum(data.partitions.map((one) => one.dropped));
+    const kept = sum(data.partitions.map((one) => one.kept));
     const trimmed = sum(data.partitions.map((one) => one.trimmed));
     const warnings = data.partitions.flatMap((one) => one.warnings.map((text) => `${one.topic}/${one.partition}: ${text}.`));
     const nextDue = data.partitions.reduce((least, one) => Math.min(least, one.next_due_ms ?? Infinity), Infinity);
@@ -76,12 +79,15 @@ export function queueView(history, name) {
     return [
       trimmed > 0 && notice("warning", `${plural(trimmed, "unfinished message")} removed by retention or a trim.`),
       warnings.length > 0 && notice("warning", warnings.slice(0, MAX_WARNINGS).join(" ")),
-      dropped > 0 && notice("warning", `${plural(dropped, "message")} dropped at the delivery limit: no dead-letter topic.`),
+      kept > 0 &&
+        notice("warning", `${plural(kept, "message")} kept after too many failed deliveries. "imprint group retry" delivers them again.`),
+      dropped > 0 && notice("warning", `${plural(dropped, "message")} dropped at the delivery limit, or removed from the topic while kept.`),
       unknown > 0 && notice("warning", `The backlog of ${plural(unknown, "unavailable partition")} is unknown.`),
       stuck && notice("warning", `Dead letters cannot be written: ${stuck.dead_letter_error}`),
       stats({
         Backlog: total((one) => one.backlog),
         "In flight": total((one) => one.in_flight),
+        ...(kept > 0 && { Kept: integer(kept) }),
         ...(isOrdered && { Blocked: total((one) => one.blocked) }),
         ...(nextDue < Infinity && {
           "Not due": total((one) => one.waiting + (one.delayed ?? 0)),
@@ -102,7 +108,7 @@ export function queueView(history, name) {
 /** @param {Queue} queue */
 function settings({ settings }) {
   if (!settings) return card("Settings", null, empty("You may not see this queue's settings"));
-  const { lock_ms, delivery_limit, max_in_flight, dead_letter_topic, backoff_ms, delay_ms, ordered } = settings;
+  const { lock_ms, delivery_limit, max_in_flight, dead_letter_topic, drops_exhausted, backoff_ms, delay_ms, ordered } = settings;
   return card(
     "Settings",
     null,
@@ -113,7 +119,7 @@ function settings({ settings }) {
       ["Delay", delay_ms ? duration(delay_ms) : "None"],
       ["Order", ordered ? "By key" : "None"],
       ["In flight per partition", integer(max_in_flight)],
-      ["Dead letters", dead_letter_topic ? link("topics", dead_letter_topic) : "Dropped"],
+      ["Dead letters", dead_letter_topic ? link("topics", dead_letter_topic) : drops_exhausted ? "Dropped" : "None; exhausted messages are kept"],
     ]),
   );
 }

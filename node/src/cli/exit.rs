@@ -101,9 +101,13 @@ pub enum CliError {
     Incomplete(String),
     /// A queue lost messages while `consume --exit-at-end` worked on it.
     #[error(
-        "{0} message(s) were dropped at the delivery limit; `imprint group configure --dead-letter` keeps such messages"
+        "{0} message(s) were dropped at the delivery limit; `imprint group configure --on-exhausted keep` keeps such messages"
     )]
     Dropped(u64),
+    #[error(
+        "{0} message(s) are kept after too many failed deliveries; `imprint group retry` delivers them again"
+    )]
+    Kept(u64),
     /// Messages were removed before `consume` got to them.
     #[error("{0}")]
     Trimmed(String),
@@ -178,7 +182,7 @@ impl CliError {
             CliError::NotInTime(_) | CliError::Incomplete(_) | CliError::Unhealthy(_) => {
                 ExitStatus::Unavailable
             }
-            CliError::Dropped(_) | CliError::Trimmed(_) => ExitStatus::Failed,
+            CliError::Dropped(_) | CliError::Kept(_) | CliError::Trimmed(_) => ExitStatus::Failed,
             CliError::Fault(_) => ExitStatus::Fault,
             CliError::Refused { reason, .. } => status_of_reason(reason),
             CliError::Several { status, .. } | CliError::Stream { status, .. } => *status,

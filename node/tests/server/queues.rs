@@ -3,6 +3,7 @@
 #[allow(dead_code, reason = "its main is not called")]
 #[path = "../../../client/examples/worker.rs"]
 mod example;
+mod kept;
 mod take_next;
 
 use super::console::{OWN_HEADERS, request};
@@ -508,6 +509,7 @@ async fn metrics_and_the_console_show_backlog_in_flight_and_redeliveries() {
     let mut worker = worker(&broker.client).await;
     next(&mut worker).await.accept().await.unwrap();
     next(&mut worker).await.release().await.unwrap();
+    broker.client.queues().retry("q", None, &[]).await.unwrap();
     let _held = next(&mut worker).await;
     let labels = r#"group="q",topic="t",partition="0""#;
     for (series, expected) in [
@@ -654,9 +656,11 @@ async fn a_queue_keeps_to_its_topics_and_a_topic_can_refuse_dead_letters() {
 async fn a_message_that_is_given_back_keeps_its_deliveries_and_a_dropped_one_is_counted() {
     let broker = with_messages(1, &["a"]).await;
     let client = &broker.client;
-    configure(client, "q", |to| to.delivery_limit = Some(2))
-        .await
-        .unwrap();
+    configure(client, "q", |to| {
+        (to.delivery_limit, to.drop_exhausted) = (Some(2), Some(true))
+    })
+    .await
+    .unwrap();
     let mut worker = worker(client).await;
     let job = next(&mut worker).await;
     assert!(!job.is_dropped_by(Verdict::Release));

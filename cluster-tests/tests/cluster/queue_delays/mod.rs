@@ -50,7 +50,7 @@ pub async fn coordinator(cluster: &Cluster) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_long_job_holds_up_no_others_and_waiting_ones_count_as_in_flight() {
     let cluster = start_one_node(None).await;
-    let member = queue_with(&cluster, "--lock-time 1h");
+    let member = queue_with(&cluster, "--lock-time 1h --backoff=");
     member.produce(0..1).await;
     member.receive(1).await;
     for _ in 0..10 {

@@ -34,7 +34,7 @@ async fn a_command_gets_no_later_message_of_a_key_that_failed() {
         case $IMPRINT_OFFSET in 0) test -e "$0/ended";; 3) exit 65;; 6) : >"$0/ended";; esac"#;
     let job = job.replace("$0", &cluster.dir().display().to_string());
     // The worker holds a failed message at first, and then the server pauses it.
-    for flags in ["--max-deliveries 25", "--backoff 1ms"] {
+    for flags in ["--max-deliveries 25 --backoff=", "--backoff 1ms"] {
         ok(&cluster, &format!("group configure {NAME} {flags}"));
         ok(&cluster, &format!("group reset {NAME} {NAME} --to 0 -y"));
         let worker = ["consume", NAME, "--queue", NAME, "-e", "--exec", &job];

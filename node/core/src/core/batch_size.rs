@@ -10,7 +10,7 @@ use crate::{
     controller::settings::TopicSettings,
     failure::{Failure, Reason},
 };
-use imprint_proto::limits::{CEILING_MAX_BATCH_BYTES, DEFAULT_MAX_BATCH_BYTES};
+use imprint_proto::limits::{CEILING_MAX_BATCH_BYTES, DEAD_LETTER_BYTES, DEFAULT_MAX_BATCH_BYTES};
 
 /// The default of `limits.partition_bytes`, `limits.max_poll_bytes` and `kafka.max_request_bytes`, so that such a batch fits them all.
 const DEFAULT_CEILING_BYTES: u64 = 16 << 20;
@@ -27,6 +27,12 @@ pub struct SizeLimit {
 }
 
 impl SizeLimit {
+    /// For a batch with one dead letter, which is larger than the message that it copies.
+    pub fn for_dead_letter(self) -> Self {
+        let bytes = (self.bytes + DEAD_LETTER_BYTES).min(CEILING_MAX_BATCH_BYTES);
+        Self { bytes, ..self }
+    }
+
     pub fn check(self, field: &str, length: u64) -> Result<(), Failure> {
         if length <= self.bytes {
             return Ok(());

@@ -1,6 +1,6 @@
 //! Which of a queue's settings come with its position from another cluster or a backup.
 //!
-//! A position without its settings runs delayed jobs at once, and drops what should be a dead letter. So restores, links and switches
+//! A position without its settings runs delayed jobs at once, and writes no dead letters. So restores, links and switches
 //! bring all of the group's configs, whatever their names, and each that stays behind is an *omission* that they report. A value that was
 //! set here is never replaced. The dead letters stay behind on their own, without holding up the rest.
 
@@ -10,14 +10,14 @@ use crate::{
         ControllerState,
         configs::{
             ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DELAY_START_KEY, Definition,
-            GROUP, SHARE_BACKOFF, SHARE_DELAY, SHARE_ORDER, SHARE_TOPICS, delay_start_us,
-            is_key_order,
+            GROUP, SHARE_BACKOFF, SHARE_DELAY, SHARE_EXHAUSTED, SHARE_ORDER, SHARE_TOPICS,
+            delay_start_us, is_key_order,
         },
         settings::Settings,
     },
     failure::Failure,
     request::context::CallContext,
-    version::{KEY_ORDER, QUEUE_DELAYS, QUEUE_SAFEGUARDS},
+    version::{KEPT_JOBS, KEY_ORDER, QUEUE_DELAYS, QUEUE_SAFEGUARDS},
 };
 use bytes::Bytes;
 use imprint_proto::envelope;
@@ -27,6 +27,7 @@ use std::collections::BTreeMap;
 const FEATURES: &[(&str, &str)] = &[
     (SHARE_BACKOFF.name, QUEUE_DELAYS),
     (SHARE_DELAY.name, QUEUE_DELAYS),
+    (SHARE_EXHAUSTED.name, KEPT_JOBS),
     (SHARE_ORDER.name, KEY_ORDER),
     (SHARE_TOPICS.name, QUEUE_SAFEGUARDS),
 ];
@@ -70,7 +71,11 @@ impl Arrival<'_> {
         refusal: impl Fn(&str) -> Option<Omission>,
     ) -> Carried {
         let (mut wanted, none) = (configs_of(self.settings), Settings::new());
-        wanted.retain(|_, value| !value.is_empty());
+        // An empty backoff differs from the default.
+        let has_default_backoff = state.versions.is_on(KEPT_JOBS);
+        wanted.retain(|name, value| {
+            !value.is_empty() || has_default_backoff && name == SHARE_BACKOFF.name
+        });
         let mut omissions = remove_unsupported(state, &mut wanted);
         let here = configs_of(
             state

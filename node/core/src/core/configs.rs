@@ -12,17 +12,20 @@ use crate::{
         configs::{
             ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DELIVERY_LIMIT, Definition,
             GROUP, HEARTBEAT_INTERVAL, ISOLATION_LEVEL, LOCK_DURATION, MAX_IN_FLIGHT, RENEW,
-            SESSION_TIMEOUT, SHARE_BACKOFF, SHARE_HEARTBEAT_INTERVAL, SHARE_ORDER,
+            SESSION_TIMEOUT, SHARE_BACKOFF, SHARE_EXHAUSTED, SHARE_HEARTBEAT_INTERVAL, SHARE_ORDER,
             SHARE_SESSION_TIMEOUT, SHARE_START, SHARE_TOPICS, ShareStart, is_key_order, items,
         },
     },
     failure::{Failure, Subreason},
+    version::KEPT_JOBS,
 };
 use imprint_proto::v1::AclResource;
 use std::{collections::BTreeMap, time::Duration};
 
 /// The default with key order, where blocked messages count too.
 const ORDERED_IN_FLIGHT: u64 = 10_000;
+/// With the default limit of five deliveries, a message outlasts an outage of 81 seconds.
+const DEFAULT_BACKOFF_MS: &[u32] = &[1_000, 5_000, 15_000, 60_000];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ShareConfigs {
@@ -43,6 +46,10 @@ pub(crate) struct ShareConfigs {
     pub topics: Vec<String>,
     /// The pauses after failed deliveries; the last one repeats.
     pub backoff_ms: Vec<u32>,
+    /// For the releases of native workers, unless a backoff was set. Kafka's consumers expect a released message at once.
+    pub default_backoff_ms: &'static [u32],
+    /// Whether an exhausted message is kept if it gets no dead letter.
+    pub keeps_exhausted: bool,
 }
 
 /// One group's own configs, and the node's defaults for the others.
@@ -156,7 +163,13 @@ impl ShareConfigs {
         let (session_timeout, heartbeat_interval) =
             configs.timeouts(&SHARE_SESSION_TIMEOUT, &SHARE_HEARTBEAT_INTERVAL);
         let topic = configs.text(&DEAD_LETTER_TOPIC);
+        let may_keep = state.versions.is_on(KEPT_JOBS);
         Self {
+            keeps_exhausted: may_keep && configs.text(&SHARE_EXHAUSTED) != "drop",
+            default_backoff_ms: match configs.own(&SHARE_BACKOFF) {
+                None if may_keep => DEFAULT_BACKOFF_MS,
+                _ => &[],
+            },
             session_timeout,
             heartbeat_interval,
             lock_duration: configs.duration(&LOCK_DURATION),

@@ -159,7 +159,10 @@ impl Session<'_> {
 
     fn check_nothing_lost(&mut self, ends: &Ends<'_>) -> Result<(), CliError> {
         self.check_trimmed(ends.trimmed)?;
-        match ends.dropped.1.saturating_sub(ends.dropped.0) {
+        let [dropped, kept] =
+            [ends.dropped, ends.kept].map(|(start, last)| last.saturating_sub(start));
+        match dropped {
+            0 if kept > 0 => Err(CliError::Kept(kept)),
             0 => Ok(()),
             count => Err(CliError::Dropped(count)),
         }
@@ -327,6 +330,8 @@ fn warn_of_failure(job: &Job, verdict: Verdict, what: &str) {
     let dropped = "; the message is dropped, since the queue has no dead-letter topic";
     let outcome = if job.is_dropped_by(verdict) {
         dropped
+    } else if verdict == Verdict::Release && job.is_kept_by_release() {
+        "; the message is kept until `imprint group retry`"
     } else {
         ""
     };
@@ -348,6 +353,8 @@ struct Ends<'a> {
     has_warned: bool,
     /// What the queue had dropped in these topics at the start, and at the last look.
     dropped: (u64, u64),
+    /// The same for what it keeps.
+    kept: (u64, u64),
     /// The trimmed messages of these topics at the last look.
     trimmed: u64,
     /// How long to wait for messages before the next look.
@@ -376,11 +383,15 @@ impl<'a> Ends<'a> {
             queue,
             has_warned: false,
             dropped: (0, 0),
+            kept: (0, 0),
             next_check: SHORT_POLL,
             trimmed: 0,
         };
         match ends.queues.describe(queue).await {
-            Ok(described) => ends.dropped.0 = ends.total(&described.partitions, |one| one.dropped),
+            Ok(described) => {
+                ends.dropped.0 = ends.total(&described.partitions, |one| one.dropped);
+                ends.kept.0 = ends.total(&described.partitions, |one| one.kept);
+            }
             // Joining reports what matters of this.
             Err(error) if !error.is_transient() => {}
             Err(error) => return Err(error.into()),
@@ -401,13 +412,16 @@ impl<'a> Ends<'a> {
         end.is_none_or(|end| message.offset + 1 >= *end)
     }
 
-    /// Whether every message before them is finished, by whichever worker.
+    /// Whether every message before them is finished or kept, by whichever worker.
     async fn are_reached(&mut self) -> Result<bool, CliError> {
         let partitions = match self.queues.describe(self.queue).await {
             Err(error) if error.is_transient() => return Ok(false),
             described => described?.partitions,
         };
         self.dropped.1 = self.total(&partitions, |one| one.dropped);
+        self.kept.1 = self.total(&partitions, |one| one.kept);
+        // A retry has taken some back.
+        self.kept.0 = self.kept.0.min(self.kept.1);
         self.trimmed = self.total(&partitions, |one| one.trimmed);
         // While nothing is in flight, no message is finished before the next one is due.
         let idle = partitions.iter().filter(|one| one.backlog != Some(0));

@@ -26,7 +26,7 @@ pub enum GroupCommand {
     Seek(seek::SeekArgs),
     /// Change a queue's settings, and show them
     Configure(queue::ConfigureArgs),
-    /// Make a queue's messages that wait for a retry due now; workers may be running
+    /// Make a queue's messages that wait for a retry due now, and deliver its kept ones again; workers may be running
     Retry(queue::RetryArgs),
     /// Restart a queue's delivery at a position, creating the queue if needed; fails while it has workers
     Reset(seek::SeekArgs),

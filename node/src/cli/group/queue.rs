@@ -12,7 +12,7 @@ use imprint_client::v1::{self, queue_settings::Start};
 use imprint_node_state::controller::configs::{
     DELIVERY_LIMIT, Definition, LOCK_DURATION, MAX_DELAY_MS, MAX_IN_FLIGHT, Values, items,
 };
-use imprint_node_state::support::{escape, units::format_duration};
+use imprint_node_state::support::{escape, suggest::suggest, units::format_duration};
 use imprint_proto::limits::MAX_RETRY_PAUSE_MS;
 use serde_json::{Value, json};
 use std::{cmp::Reverse, time::Duration};
@@ -31,7 +31,7 @@ pub struct ConfigureArgs {
     /// Give a message up after this many deliveries
     #[arg(long, value_name = "N", value_parser = max_deliveries)]
     max_deliveries: Option<u32>,
-    /// Pauses after a message's first failed delivery, its second, and so on; the last one repeats, and '' sets none
+    /// Pauses after a message's first failed delivery, its second, and so on; the last one repeats, and '' sets none [default: 1s,5s,15s,1m]
     #[arg(long, value_name = "TIME,...", allow_hyphen_values = true, value_parser = backoff)]
     backoff: Option<Backoff>,
     /// Deliver each message only this long after the server stored it; 0 delivers at once
@@ -43,9 +43,12 @@ pub struct ConfigureArgs {
     /// Most messages of one partition that are delivered and unfinished, including those that wait for a retry or for their key
     #[arg(long, value_name = "N", value_parser = max_in_flight)]
     max_in_flight: Option<u32>,
-    /// Copy rejected messages and those that are given up to this topic; '' drops them
+    /// Copy rejected messages and those that are given up to this topic; '' sets none
     #[arg(long, value_name = "TOPIC")]
     dead_letter: Option<String>,
+    /// Without a dead-letter topic, whether a message that is given up is kept for `group retry` [default: keep]
+    #[arg(long, value_name = "ACTION", value_enum, ignore_case = true)]
+    on_exhausted: Option<OnExhausted>,
     /// Where delivery starts in a partition that the queue has not read: start, end, or a time ago such as -1h
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true, value_parser = start)]
     from: Option<Start>,
@@ -77,6 +80,12 @@ pub struct RetryArgs {
 enum Order {
     Key,
     None,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, ValueEnum)]
+enum OnExhausted {
+    Keep,
+    Drop,
 }
 
 #[derive(Debug, Clone)]
@@ -190,7 +199,8 @@ pub(super) async fn configure(context: &Context, args: ConfigureArgs) -> Result<
             .map(|Backoff { pauses_ms, .. }| v1::QueueBackoff { pauses_ms }),
         delay_ms: args.delay,
         order: order.into(),
-        warnings: Vec::new(),
+        drop_exhausted: args.on_exhausted.map(|action| action == OnExhausted::Drop),
+        ..Default::default()
     };
     let queues = context.client.queues();
     let settings = match args.replace {
@@ -216,7 +226,7 @@ pub(super) async fn retry(context: &Context, args: RetryArgs) -> Result<(), CliE
         .await?;
     let value = json!({ "group": args.group, "messages": count });
     output::document(context.format, &value, || {
-        format!("{count} waiting message(s) are due now\n")
+        format!("{count} waiting or kept message(s) are due now\n")
     })
 }
 
@@ -258,6 +268,10 @@ fn delayed(queue: &v1::QueueDescription) -> u64 {
 
 fn blocked(queue: &v1::QueueDescription) -> u64 {
     total(queue, |one| one.blocked)
+}
+
+fn kept(queue: &v1::QueueDescription) -> u64 {
+    total(queue, |one| one.kept)
 }
 
 fn state_of(blocker: &v1::QueueBlocker) -> &'static str {
@@ -305,6 +319,7 @@ fn described(queue: &v1::QueueDescription) -> String {
     if queue.partitions.iter().any(|one| one.ordered) {
         facts.push(("blocked", blocked(queue).to_string()));
     }
+    facts.extend((kept(queue) > 0).then(|| ("kept", kept(queue).to_string())));
     if let Some(due_ms) = next_due_ms(queue) {
         facts.extend([
             ("waiting", waiting(queue).to_string()),
@@ -344,6 +359,7 @@ fn described(queue: &v1::QueueDescription) -> String {
             "EXHAUSTED" => one.exhausted,
             "WAITING" => one.waiting,
             "DELAYED" => or_dash(one.delayed),
+            "KEPT" => one.kept,
         });
     }
     text.extend(blockers_table(queue).map(|table| format!("\n{table}")));
@@ -372,10 +388,24 @@ fn problems(queue: &v1::QueueDescription) -> Vec<String> {
                 "{count} unfinished message(s) of {name} were removed by retention or a trim"
             ));
         }
+        if let Some(first) = one.first_kept_offset.filter(|_| one.kept > 0) {
+            let (count, retry) = (
+                one.kept,
+                suggest("group retry").arg(&queue.group).to_string(),
+            );
+            let behind = if one.ordered {
+                ", or behind such a message with their key"
+            } else {
+                ""
+            };
+            problems.push(format!(
+                "{count} message(s) of {name}, from offset {first}, are kept after too many failed deliveries{behind}; `{retry}` delivers them again"
+            ));
+        }
         if one.dropped > 0 {
             let count = one.dropped;
             problems.push(format!(
-                "{count} message(s) of {name} were dropped at the delivery limit, without a dead-letter topic"
+                "{count} message(s) of {name} were dropped at the delivery limit, or removed from the topic while they were kept"
             ));
         }
         if !one.dead_letter_error.is_empty() {
@@ -390,6 +420,9 @@ fn problems(queue: &v1::QueueDescription) -> Vec<String> {
 
 fn settings_facts(settings: &v1::QueueSettings) -> Vec<Fact> {
     let dead_letters = match (settings.dead_letter_topic(), settings.dead_letter_copies()) {
+        ("", _) if on_exhausted(settings) == "keep" => {
+            "none; exhausted messages are kept, rejected ones dropped".to_owned()
+        }
         ("", _) => "dropped".to_owned(),
         (topic, true) => topic.to_owned(),
         (topic, false) => format!("{topic}, without key and payload"),
@@ -419,7 +452,15 @@ fn pauses_ms(settings: &v1::QueueSettings) -> &[u32] {
     settings
         .backoff
         .as_ref()
-        .map_or(&[], |backoff| &backoff.pauses_ms)
+        .map_or(&settings.default_backoff_ms, |backoff| &backoff.pauses_ms)
+}
+
+/// An older node leaves it unset, and drops them.
+fn on_exhausted(settings: &v1::QueueSettings) -> &'static str {
+    match settings.drop_exhausted {
+        Some(false) => "keep",
+        _ => "drop",
+    }
 }
 
 fn start_text(settings: &v1::QueueSettings) -> Option<String> {
@@ -445,6 +486,7 @@ fn settings_value(settings: &v1::QueueSettings) -> Value {
         "max_in_flight": settings.max_in_flight,
         "dead_letter_topic": settings.dead_letter_topic.as_ref().filter(|topic| !topic.is_empty()),
         "dead_letter_copies": settings.dead_letter_copies,
+        "on_exhausted": on_exhausted(settings),
         "backoff_ms": pauses_ms(settings),
         "delay_ms": settings.delay_ms(),
         "order": if settings.order() == v1::QueueOrder::Key { "key" } else { "none" },
@@ -479,6 +521,8 @@ fn value(queue: &v1::QueueDescription) -> Value {
             "rejected": one.rejected,
             "exhausted": one.exhausted,
             "dropped": one.dropped,
+            "kept": one.kept,
+            "first_kept_offset": one.first_kept_offset,
             "waiting": one.waiting,
             "delayed": one.delayed,
             "next_due_ms": one.next_due_ms,
@@ -499,6 +543,7 @@ fn value(queue: &v1::QueueDescription) -> Value {
         "waiting": waiting(queue),
         "delayed": delayed(queue),
         "blocked": blocked(queue),
+        "kept": kept(queue),
         "next_due_ms": next_due_ms(queue),
         "settings": queue.settings.as_ref().map(settings_value),
         "problems": problems(queue),

@@ -82,8 +82,13 @@ impl Mutation for ChangeCredentials {
     const FEATURE: &'static str = KAFKA_ACCESS;
 
     fn apply(self, state: &mut ControllerState) -> Result<Bytes, Failure> {
+        let is_needed = |name: &str| {
+            state.versions.is_on(crate::version::KEPT_JOBS)
+                && !state.queues_directed_by(name).is_empty()
+        };
+        let needed = Vec::from_iter(self.changes.iter().map(|change| is_needed(&change.user)));
         let users = users(state);
-        for change in self.changes {
+        for (change, is_needed) in self.changes.into_iter().zip(needed) {
             let name = &change.user;
             if !users.by_name.contains_key(name) {
                 users.add(name, IMPLICIT);
@@ -96,11 +101,12 @@ impl Mutation for ChangeCredentials {
                 Hash::Sha256
             };
             user.set_credential(hash, change.password);
-            // Kafka has no call that deletes a user, so one that came with a credential goes with the last.
+            // Kafka has no call that deletes a user, so one that came with a credential goes with the last, unless a queue needs its rights.
             if user.creation == IMPLICIT
                 && user.password.is_none()
                 && user.acls.is_empty()
                 && !has_token
+                && !is_needed
             {
                 let quota = user.quota();
                 users.by_name.remove(name);

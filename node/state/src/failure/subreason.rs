@@ -88,6 +88,8 @@ subreasons! {
     UserNotFound = "USER_NOT_FOUND", NotFound, InvalidArgument;
     /// A user of that name already exists.
     UserExists = "USER_EXISTS", AlreadyExists, InvalidArgument;
+    /// The user cannot be deleted, since a queue writes dead letters with their rights. The message names it.
+    UserInUse = "USER_IN_USE", FailedPrecondition, InvalidArgument;
     /// No token with that id.
     TokenNotFound = "TOKEN_NOT_FOUND", NotFound, InvalidArgument;
     /// `imprint acl revoke` named a right that was not granted in that form.

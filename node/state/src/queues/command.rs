@@ -21,7 +21,7 @@ envelope! {
 envelope! {
     /// The group's configs and the node's limit, as the proposer knew them.
     #[derive(Debug, Clone, PartialEq)]
-    pub struct QueueRules: version 3, compat 0 {
+    pub struct QueueRules: version 4, compat 0 {
         lock_us: u64,
         delivery_limit: u16,
         max_in_flight: u32,
@@ -40,17 +40,16 @@ envelope! {
         /// From logical version 7: the backoff also follows a redelivery whose worker has left.
         #[since(3)]
         pauses_abandoned: bool = false,
+        /// From logical version 9: an exhausted message that gets no dead letter is kept.
+        #[since(4)]
+        keeps_exhausted: bool = false,
     }
 }
 
-impl QueueRules {
-    /// The pause after the failure of a message's delivery with this count.
-    pub fn pause_ms(&self, deliveries: u16) -> u32 {
-        let listed = self
-            .backoff_ms
-            .get(usize::from(deliveries.saturating_sub(1)));
-        listed.or(self.backoff_ms.last()).copied().unwrap_or(0)
-    }
+/// The pause after the failure of a message's delivery with this count.
+pub(super) fn pause_after(backoff_ms: &[u32], deliveries: u16) -> u32 {
+    let listed = backoff_ms.get(usize::from(deliveries.saturating_sub(1)));
+    listed.or(backoff_ms.last()).copied().unwrap_or(0)
 }
 
 envelope! {
@@ -98,6 +97,7 @@ envelope_union! {
         10 => Trim(TrimQueue),
         11 => EndPauses(EndPauses),
         12 => SetOrder(SetOrder),
+        13 => Retry(RetryKept),
     }
 }
 
@@ -131,7 +131,7 @@ impl DeleteQueue {
 envelope! {
     /// Locks what is still available of some messages.
     #[derive(Debug, Clone, PartialEq)]
-    pub struct Claim: version 1, compat 0 {
+    pub struct Claim: version 2, compat 0 {
         holder: u64,
         /// Ascending.
         runs: Vec<ClaimRun>,
@@ -143,6 +143,9 @@ envelope! {
         /// Nothing is locked unless these offsets are done. Empty for an unordered queue.
         #[since(1)]
         after: Vec<u64> = Vec::new(),
+        /// Ascending: each offset that has a key, with its hash. Empty for an unordered queue, and unused before logical version 9.
+        #[since(2)]
+        keys: Vec<(u64, u64)> = Vec::new(),
     }
 }
 
@@ -166,13 +169,16 @@ envelope! {
 
 envelope! {
     #[derive(Debug, Clone, PartialEq)]
-    pub struct Acknowledge: version 1, compat 0 {
+    pub struct Acknowledge: version 2, compat 0 {
         holder: u64,
         /// Ascending, without overlaps.
         runs: Vec<AckRun>,
         /// Replaces the backoff for its releases. `None` before logical version 6.
         #[since(1)]
         pause_ms: Option<u32> = None,
+        /// The backoff for its releases if the rules have none. Empty from a Kafka consumer, and before logical version 9.
+        #[since(2)]
+        default_backoff_ms: Vec<u32> = Vec::new(),
     }
 }
 
@@ -228,10 +234,23 @@ envelope! {
 }
 
 envelope! {
+    /// Brings back the next portion of the kept messages that were retried. From logical version 9.
+    #[derive(Debug, Clone, PartialEq)]
+    pub struct RetryKept: version 0, compat 0 {
+        /// First retries all kept messages.
+        begins: bool,
+    }
+}
+
+envelope! {
     /// The dead letters of these ranges are committed.
     #[derive(Debug, Clone, PartialEq)]
-    pub struct DeadLettered: version 0, compat 0 {
+    pub struct DeadLettered: version 1, compat 0 {
         ranges: Vec<(u64, u64)>,
+        /// None was written, since the queue no longer has a topic for them, and the exhausted ones are to be kept. False before
+        /// logical version 9.
+        #[since(1)]
+        keeps_exhausted: bool = false,
     }
 }
 

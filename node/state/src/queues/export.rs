@@ -9,16 +9,22 @@ use imprint_proto::envelope;
 
 /// The version of [`Queue`] that added `is_ordered`.
 const ORDERED_COMPAT: u8 = 4;
+/// The one that added `kept`. An older release would skip the messages that wait behind a kept one.
+const HELD_KEYS_COMPAT: u8 = 5;
 /// In an envelope's header, which the checksum does not cover.
 const COMPAT_AT: usize = 1;
 
 impl Queue {
     /// Without locks, and without what only this cluster understands.
     pub fn export(self) -> Bytes {
-        let is_ordered = self.is_ordered;
+        let (is_ordered, holds_keys) = (self.is_ordered, self.kept.holds_keys());
         let mut bytes = Vec::from(envelope::encode_checked(&self.detached(u64::MAX)));
         if is_ordered {
-            bytes[COMPAT_AT] = ORDERED_COMPAT;
+            bytes[COMPAT_AT] = if holds_keys {
+                HELD_KEYS_COMPAT
+            } else {
+                ORDERED_COMPAT
+            };
         }
         bytes.into()
     }

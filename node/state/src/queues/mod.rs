@@ -13,6 +13,7 @@
 //!
 //! With a backoff, a release or a lock timeout leads through `Waiting`. A delay needs no state: `core::queues` does not claim a
 //! message before it is due. With key order, the offsets that a claim passes over stay `Available`: see `order`.
+//! Without a dead-letter topic, an exhausted message is `Done` here, and waits in `kept`.
 //!
 //! Unlike in Kafka, locks are replicated too: a message is delivered only after its claim is committed. So a deposed leader
 //! delivers nothing, and locks and delivery counts survive a failover. The machine never sees the log of messages; a claim
@@ -21,6 +22,7 @@
 mod blockage;
 mod command;
 mod export;
+mod kept;
 mod machine;
 mod order;
 mod queue;
@@ -31,6 +33,7 @@ mod tests;
 pub use command::*;
 
 pub use blockage::{Blockage, Report};
+pub use kept::{Kept, KeptSet};
 pub use machine::{LogExtent, Outlook};
 pub use queue::{Phase, Queue, Span};
 pub use state::{GroupQueues, LastExchange, QueuesRecord, QueuesState};

@@ -1,6 +1,6 @@
 //! Key order: what the state checks before it grants a claim, and the exact view from which claims are planned.
 //!
-//! The state knows no keys. A dispatcher reads them from the log, and claims only the first unfinished message of each. `Done` is
+//! The state knows only the keys of `kept` messages. A dispatcher reads keys from the log, and claims only the first unfinished message of each. `Done` is
 //! final within a generation, so a plan from an old view is still right. What the plan only predicts, the claim lists.
 
 use super::{Claim, ClaimRun, Phase, Queue, QueueChange, Span};

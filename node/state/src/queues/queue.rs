@@ -1,7 +1,8 @@
 //! One share-partition.
 
 use super::{
-    AckKind, Acknowledge, Claim, EditOutcome, QueueChange, QueueRefusal, QueueRules, UndoClaim,
+    AckKind, Acknowledge, Claim, DeadLettered, EditOutcome, Kept, QueueChange, QueueRefusal,
+    QueueRules, UndoClaim, command::pause_after,
 };
 use crate::consumer_groups::mirrored::LOCAL;
 use imprint_proto::{envelope, envelope_enum};
@@ -43,10 +44,10 @@ envelope! {
 envelope! {
     /// Between two changes, neighbouring spans differ, the first is not done, and the last is not undelivered.
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub struct Queue: version 4, compat 0 {
+    pub struct Queue: version 5, compat 0 {
         topic: String,
         partition: u32,
-        /// All offsets below it are done.
+        /// All offsets below it are done or kept.
         start: u64,
         /// The offsets in flight. Those after them were never delivered.
         spans: Vec<Span>,
@@ -64,7 +65,8 @@ envelope! {
         /// The partitions that the topic had when the group began to read it; 0 if that was before logical version 5.
         #[since(1)]
         known_partitions: u32 = 0,
-        /// Those of `exhausted` that got no dead letter, counted from logical version 5.
+        /// Those of `exhausted` that got no dead letter and were not kept, counted from logical version 5; and kept messages that the
+        /// log has removed.
         #[since(1)]
         dropped: u64 = 0,
         /// Higher for a copy that a link has read later; [`LOCAL`] if the queue was opened, reset, moved or read here. 0 before logical
@@ -77,14 +79,26 @@ envelope! {
         /// Each key's messages are delivered in order. False before logical version 7.
         #[since(4)]
         is_ordered: bool = false,
-        /// The state's revision when an ordered queue was last put, rewound or ordered; 0 for other queues.
+        /// The state's revision when an ordered queue was last put, rewound, retried or ordered; 0 for other queues.
         #[since(4)]
         generation: u64 = 0,
+        /// Empty before logical version 9, and in a dispatcher's view.
+        #[since(5)]
+        kept: Kept = Kept::default(),
     }
 }
 
+/// What a change depends on besides the queue.
+#[derive(Clone, Copy)]
+pub(super) struct Occasion<'a> {
+    pub rules: &'a QueueRules,
+    pub now_us: u64,
+    /// The state has space for more kept messages.
+    pub may_keep: bool,
+}
+
 impl Span {
-    const fn undelivered(end: u64) -> Self {
+    pub(super) const fn undelivered(end: u64) -> Self {
         Self {
             end,
             phase: Phase::Available,
@@ -94,7 +108,7 @@ impl Span {
         }
     }
 
-    fn enter(&mut self, phase: Phase) {
+    pub(super) fn enter(&mut self, phase: Phase) {
         (self.phase, self.holder, self.expires_us) = (phase, 0, 0);
         if phase == Phase::Done {
             self.deliveries = 0;
@@ -113,7 +127,7 @@ impl Span {
         matches!(self.phase, Phase::Available | Phase::Waiting)
     }
 
-    fn pause(&mut self, pause_ms: u32, now_us: u64) {
+    pub(super) fn pause(&mut self, pause_ms: u32, now_us: u64) {
         self.enter(Phase::Available);
         if pause_ms > 0 {
             let due_us = now_us.saturating_add(u64::from(pause_ms) * 1000);
@@ -177,7 +191,9 @@ impl Queue {
 
     /// The offsets that are still to be delivered, but lie below the log's start.
     pub fn overtaken(&self, log_start: u64) -> u64 {
-        self.count(0..log_start, Span::awaits_delivery) + log_start.saturating_sub(self.end())
+        self.count(0..log_start, Span::awaits_delivery)
+            + self.kept.retried.count(0..log_start)
+            + log_start.saturating_sub(self.end())
     }
 
     /// A copy for planning claims, whose size does not depend on how many retries wait. Each run of waiting and finished spans
@@ -211,6 +227,7 @@ impl Queue {
         Self {
             topic: self.topic.clone(),
             spans,
+            kept: Kept::default(),
             ..*self
         }
     }
@@ -242,7 +259,7 @@ impl Queue {
 
     /// For a queue that comes from outside.
     pub fn is_ascending(&self) -> bool {
-        self.ranges().all(|(offsets, _)| !offsets.is_empty())
+        self.ranges().all(|(offsets, _)| !offsets.is_empty()) && self.kept.is_valid()
     }
 
     /// The queue as another cluster takes it over, with a log that ends at `log_end`: without locks and leader epochs.
@@ -259,6 +276,7 @@ impl Queue {
         self.generation = 0;
         self.truncate(log_end);
         self.normalize();
+        self.forget_last_keys();
         self
     }
 
@@ -285,15 +303,24 @@ impl Queue {
 
     /// Applies a change within the queue. Creating and deleting it is the state's business.
     pub fn apply(&mut self, change: &QueueChange, rules: &QueueRules, now_us: u64) -> EditOutcome {
+        let occasion = Occasion {
+            rules,
+            now_us,
+            may_keep: true,
+        };
+        self.apply_on(change, occasion)
+    }
+
+    pub(super) fn apply_on(&mut self, change: &QueueChange, on: Occasion<'_>) -> EditOutcome {
         let mut outcome = EditOutcome::default();
         match change {
             QueueChange::Put(_) | QueueChange::Delete(_) => {}
             QueueChange::Claim(claim) if !self.admits(claim) => {}
-            QueueChange::Claim(claim) => outcome.acquired = self.claim(claim, rules, now_us),
-            QueueChange::Acknowledge(acks) => outcome = self.acknowledge(acks, rules, now_us),
+            QueueChange::Claim(claim) => outcome.acquired = self.claim(claim, on),
+            QueueChange::Acknowledge(acks) => outcome = self.acknowledge(acks, on),
             QueueChange::Undo(undo) => self.undo(undo),
-            QueueChange::Release(all) => self.release(all.holder, rules, now_us),
-            QueueChange::Expire(_) => self.expire(rules, now_us),
+            QueueChange::Release(all) => self.release(all.holder, on),
+            QueueChange::Expire(_) => self.expire(on),
             QueueChange::EndPauses(_) => {
                 let spans = self.spans.iter_mut();
                 spans
@@ -301,14 +328,12 @@ impl Queue {
                     .for_each(|span| span.enter(Phase::Available));
             }
             QueueChange::Trim(trim) => self.trim(trim.log_start),
-            QueueChange::DeadLettered(written) => {
-                for &(from, to) in &written.ranges {
-                    let spans = self.isolate(from..to);
-                    let spans = self.spans[spans].iter_mut();
-                    spans
-                        .filter(|span| span.is_dead_letter())
-                        .for_each(|span| span.enter(Phase::Done));
+            QueueChange::DeadLettered(written) => self.finish_dead_letters(written, on),
+            QueueChange::Retry(retry) => {
+                if retry.begins {
+                    self.kept.retry();
                 }
+                self.return_portion(on.rules);
             }
             QueueChange::Rewind(rewind) if rewind.from == self.end() => {
                 self.truncate(rewind.to);
@@ -326,6 +351,7 @@ impl Queue {
             _ => None,
         };
         self.normalize_from(first_changed.unwrap_or(0));
+        self.forget_last_keys();
         outcome
     }
 
@@ -333,6 +359,7 @@ impl Queue {
     pub fn predict(&mut self, change: &QueueChange, rules: &QueueRules) -> EditOutcome {
         let rules = QueueRules {
             counts_dropped: false,
+            keeps_exhausted: false,
             ..rules.clone()
         };
         self.apply(change, &rules, 0)
@@ -340,7 +367,8 @@ impl Queue {
 
     /// The cap on offsets in flight is checked once, so a claim may pass it by a batch, or by a gap of any length.
     /// In an ordered queue only the plan applies it. Its view may be old, but then counts more offsets as unfinished.
-    fn claim(&mut self, claim: &Claim, rules: &QueueRules, now_us: u64) -> Vec<((u64, u64), u16)> {
+    fn claim(&mut self, claim: &Claim, on: Occasion<'_>) -> Vec<((u64, u64), u16)> {
+        let Occasion { rules, now_us, .. } = on;
         let (has_room, mut acquired) = (self.is_ordered || self.room(rules) > 0, Vec::new());
         if self.copy_order > 0 {
             self.copy_order = LOCAL;
@@ -351,6 +379,9 @@ impl Queue {
             if follows && self.end() < run.to && (has_room || !run.has_messages) {
                 self.spans.push(Span::undelivered(run.to));
                 self.epoch = claim.epoch;
+            }
+            if self.kept.holds_keys() {
+                self.keep_behind(claim, run.from..run.to, on.may_keep, now_us);
             }
             for at in self.isolate(run.from..run.to) {
                 let offsets = self.offsets_at(at);
@@ -374,23 +405,32 @@ impl Queue {
                 (span.phase, span.holder) = (Phase::Held, claim.holder);
                 span.expires_us = now_us.saturating_add(rules.lock_us);
                 acquired.push(((offsets.start, offsets.end), span.deliveries));
+                if self.is_ordered
+                    && rules.keeps_exhausted
+                    && span.deliveries >= rules.delivery_limit
+                {
+                    self.note_last_keys(claim, offsets);
+                }
             }
         }
         acquired
     }
 
-    fn acknowledge(&mut self, acks: &Acknowledge, rules: &QueueRules, now_us: u64) -> EditOutcome {
+    fn acknowledge(&mut self, acks: &Acknowledge, on: Occasion<'_>) -> EditOutcome {
         for run in &acks.runs {
             if let Some(offset) = self.first_not_held(run.from..run.to, acks.holder) {
                 return EditOutcome::refused(QueueRefusal::NotHeld, offset);
             }
-            if run.kind == AckKind::Renew && !rules.renews {
+            if run.kind == AckKind::Renew && !on.rules.renews {
                 return EditOutcome::refused(QueueRefusal::RenewalDisabled, run.from);
             }
         }
         for run in &acks.runs {
             for at in self.isolate(run.from..run.to) {
-                self.settle(at, run.kind, acks.pause_ms, rules, now_us);
+                let default = || pause_after(&acks.default_backoff_ms, self.spans[at].deliveries);
+                let pause_ms =
+                    (acks.pause_ms).or_else(|| on.rules.backoff_ms.is_empty().then(default));
+                self.settle(at, run.kind, pause_ms, on);
             }
         }
         EditOutcome::default()
@@ -436,27 +476,50 @@ impl Queue {
 
     /// A member that leaves has probably not failed, so a first delivery gets no pause. Later ones do: a worker that crashes and
     /// restarts would otherwise use up a message's deliveries at once.
-    fn release(&mut self, holder: u64, rules: &QueueRules, now_us: u64) {
+    fn release(&mut self, holder: u64, on: Occasion<'_>) {
         for at in 0..self.spans.len() {
             if self.spans[at].is_held_by(holder) {
-                let pauses = rules.pauses_abandoned && self.spans[at].deliveries > 1;
-                self.settle(at, AckKind::Release, (!pauses).then_some(0), rules, now_us);
+                let pauses = on.rules.pauses_abandoned && self.spans[at].deliveries > 1;
+                self.settle(at, AckKind::Release, (!pauses).then_some(0), on);
             }
         }
     }
 
-    fn expire(&mut self, rules: &QueueRules, now_us: u64) {
+    fn expire(&mut self, on: Occasion<'_>) {
         for at in 0..self.spans.len() {
             match &mut self.spans[at] {
-                span if !span.has_expired(now_us) => {}
+                span if !span.has_expired(on.now_us) => {}
                 span if span.phase == Phase::Waiting => span.enter(Phase::Available),
-                _ => self.settle(at, AckKind::Release, None, rules, now_us),
+                _ => self.settle(at, AckKind::Release, None, on),
+            }
+        }
+    }
+
+    fn finish_dead_letters(&mut self, written: &DeadLettered, on: Occasion<'_>) {
+        for &(from, to) in &written.ranges {
+            for at in self.isolate(from..to) {
+                let span = self.spans[at];
+                if span.phase == Phase::Exhausted && written.keeps_exhausted {
+                    if !self.keep(at, on.may_keep) {
+                        self.spans[at].enter(Phase::Available);
+                    }
+                } else if span.is_dead_letter() {
+                    self.spans[at].enter(Phase::Done);
+                }
             }
         }
     }
 
     fn trim(&mut self, log_start: u64) {
         self.trimmed = self.trimmed.saturating_add(self.overtaken(log_start));
+        // These are not counted as trimmed, which would stop the workers.
+        let removed = self.kept.resting.count(0..log_start);
+        self.dropped = self.dropped.saturating_add(removed);
+        // A removed message must not hold its key, and which key that is, is not known.
+        if self.kept.holds_keys() && removed > 0 {
+            self.kept.retry();
+        }
+        self.kept.remove(0..log_start);
         if log_start > self.end() {
             self.spans.push(Span::undelivered(log_start));
             if self.is_local() {
@@ -474,16 +537,17 @@ impl Queue {
     }
 
     /// Applies a verdict to a held span. `pause_ms` replaces the backoff.
-    fn settle(
-        &mut self,
-        at: usize,
-        kind: AckKind,
-        pause_ms: Option<u32>,
-        rules: &QueueRules,
-        now_us: u64,
-    ) {
-        let offsets = self.offsets_at(at);
-        let (span, count) = (&mut self.spans[at], offsets.end - offsets.start);
+    fn settle(&mut self, at: usize, kind: AckKind, pause_ms: Option<u32>, on: Occasion<'_>) {
+        let (Occasion { rules, now_us, .. }, offsets) = (on, self.offsets_at(at));
+        let count = offsets.end - offsets.start;
+        let is_exhausted =
+            kind == AckKind::Release && self.spans[at].deliveries >= rules.delivery_limit;
+        let keeps = rules.keeps_exhausted && !rules.has_dead_letters;
+        if is_exhausted && keeps && self.keep(at, on.may_keep) {
+            self.exhausted += count;
+            return;
+        }
+        let span = &mut self.spans[at];
         let dead = |phase| match rules.has_dead_letters {
             true => phase,
             false => Phase::Done,
@@ -498,7 +562,7 @@ impl Queue {
                 self.rejected += count;
                 span.enter(dead(Phase::Rejected));
             }
-            AckKind::Release if span.deliveries >= rules.delivery_limit => {
+            AckKind::Release if is_exhausted && !keeps => {
                 self.exhausted += count;
                 if rules.counts_dropped && !rules.has_dead_letters {
                     self.dropped += count;
@@ -513,7 +577,8 @@ impl Queue {
                 span.enter(dead(Phase::Exhausted));
             }
             AckKind::Release => {
-                span.pause(pause_ms.unwrap_or(rules.pause_ms(span.deliveries)), now_us)
+                let backoff_ms = pause_after(&rules.backoff_ms, span.deliveries);
+                span.pause(pause_ms.unwrap_or(backoff_ms), now_us)
             }
             AckKind::Renew => span.expires_us = now_us.saturating_add(rules.lock_us),
         }
@@ -523,6 +588,7 @@ impl Queue {
         let kept = self.split_at(end);
         self.spans.truncate(kept);
         self.start = self.start.min(end);
+        self.kept.remove(end..u64::MAX);
     }
 
     /// The first span that ends after `offset`.
@@ -550,7 +616,7 @@ impl Queue {
     }
 
     /// The indexes of the spans that cover exactly those of `offsets` that are in flight.
-    fn isolate(&mut self, offsets: Range<u64>) -> Range<usize> {
+    pub(super) fn isolate(&mut self, offsets: Range<u64>) -> Range<usize> {
         let first = self.split_at(offsets.start);
         first..self.split_at(offsets.end.max(offsets.start))
     }

@@ -1,10 +1,12 @@
 //! The queues of the groups that hash to one partition of `@queues`, and the bound on their size.
 //!
 //! New queues are refused once the existing ones, without their offsets in flight, take `max_state_bytes`. Spans may use as much
-//! again. Beyond that, only queues that are already fragmented are kept from fragmenting further.
+//! again. Beyond that, only queues that are already fragmented are kept from fragmenting further. Kept messages have a third
+//! share. When that is used up, a message stays in its span after its last delivery, and is delivered again.
 
 use super::{
-    EditOutcome, ExchangeId, PutQueue, Queue, QueueChange, QueueCommand, QueueRefusal, QueueRules,
+    EditOutcome, ExchangeId, Kept, PutQueue, Queue, QueueChange, QueueCommand, QueueRefusal,
+    QueueRules, queue::Occasion,
 };
 use imprint_proto::envelope;
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,11 +65,12 @@ impl LastExchange {
 #[derive(Debug, Default, PartialEq)]
 pub struct QueuesState {
     record: QueuesRecord,
-    /// The groups and partition ids of the queues with offsets in flight.
+    /// The groups and partition ids of the queues with offsets in flight, or retried ones.
     active: BTreeMap<String, BTreeSet<u64>>,
     queue_bytes: u64,
     /// Of spans and exchanges.
     flight_bytes: u64,
+    kept_bytes: u64,
 }
 
 fn queue_bytes(group: &str, queue: &Queue) -> u64 {
@@ -120,9 +123,13 @@ impl QueuesState {
         })
     }
 
-    /// The larger of the two sizes that the limit applies to.
+    /// The largest of the sizes that the limit applies to.
     pub fn bytes(&self) -> u64 {
-        self.queue_bytes.max(self.flight_bytes)
+        self.queue_bytes.max(self.flight_bytes).max(self.kept_bytes)
+    }
+
+    pub fn kept_bytes(&self) -> u64 {
+        self.kept_bytes
     }
 
     pub fn apply(&mut self, command: &QueueCommand) -> Vec<EditOutcome> {
@@ -241,6 +248,8 @@ impl QueuesState {
         }
         if before.is_none() && self.queue_bytes + queue_bytes(group, queue) > limit
             || span_bytes(queue) > limit.saturating_sub(self.flight_bytes)
+            // A queue that has filled its share has passed it a little.
+            || queue.kept.bytes() > (Kept::max_bytes(limit) * 9 / 8).saturating_sub(self.kept_bytes)
         {
             return (before, EditOutcome::refused(QueueRefusal::Full, limit));
         }
@@ -293,13 +302,18 @@ impl QueuesState {
         );
         let is_full = self.flight_bytes + span_bytes(queue) > rules.max_state_bytes;
         let before = (may_fragment && is_full).then(|| queue.clone());
-        let outcome = queue.apply(change, rules, self.record.now_us);
+        let occasion = Occasion {
+            rules,
+            now_us: self.record.now_us,
+            may_keep: self.kept_bytes + queue.kept.bytes() < Kept::max_bytes(rules.max_state_bytes),
+        };
+        let outcome = queue.apply_on(change, occasion);
         match before.filter(|before| span_bytes(queue) > span_bytes(before)) {
             Some(before) => {
                 *queue = before;
                 // Blocked messages leave their span one at a time, so a full state could otherwise never drain.
                 match queue.oldest_part(change) {
-                    Some(oldest) => queue.apply(&oldest, rules, self.record.now_us),
+                    Some(oldest) => queue.apply_on(&oldest, occasion),
                     None => EditOutcome::refused(QueueRefusal::Full, rules.max_state_bytes),
                 }
             }
@@ -310,7 +324,8 @@ impl QueuesState {
     fn insert(&mut self, group: &str, partition_id: u64, queue: Queue) {
         self.queue_bytes += queue_bytes(group, &queue);
         self.flight_bytes += span_bytes(&queue);
-        if !queue.spans.is_empty() {
+        self.kept_bytes += queue.kept.bytes();
+        if !(queue.spans.is_empty() && queue.kept.retried.is_empty()) {
             let active = self.active.entry(group.to_owned()).or_default();
             active.insert(partition_id);
         }
@@ -323,6 +338,7 @@ impl QueuesState {
         let queue = queues.remove(&partition_id)?;
         self.queue_bytes -= queue_bytes(group, &queue);
         self.flight_bytes -= span_bytes(&queue);
+        self.kept_bytes -= queue.kept.bytes();
         if let Some(active) = self.active.get_mut(group) {
             active.remove(&partition_id);
             if active.is_empty() {

@@ -151,7 +151,7 @@ pub const KEY_ORDER: &str = "key-order";
 pub const TOPIC_PROTECTION: &str = "topic-protection";
 /// Frames of the write-ahead log may be compressed.
 pub const WAL_COMPRESSION: &str = "wal-compression";
-/// A queue keeps its exhausted messages unless told to drop them, and has a backoff by default.
+/// A queue keeps its exhausted messages unless told to drop them, and gives native workers a backoff by default.
 pub const KEPT_JOBS: &str = "kept-jobs";
 /// Deleting a consumer group also drops its offsets in open transactions.
 pub const FINAL_GROUP_DELETION: &str = "final-group-deletion";

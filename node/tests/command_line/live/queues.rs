@@ -143,7 +143,7 @@ fn flags_and_names_of_consumer_groups_are_refused() {
 #[test]
 fn a_command_that_cannot_start_uses_no_delivery_and_a_dropped_message_fails_the_run() {
     let live = with_messages("a\n");
-    live.ok("group configure q --max-deliveries 2");
+    live.ok("group configure q --max-deliveries 2 --on-exhausted drop");
     for _ in 0..3 {
         let output = live.run("consume t --queue q -e --exec no-such-command", "");
         assert_reports(&output, 2, "no-such-command");
@@ -154,6 +154,29 @@ fn a_command_that_cannot_start_uses_no_delivery_and_a_dropped_message_fails_the_
     assert_reports(&output, 1, "1 message(s) were dropped");
     assert_eq!(live.json("group describe q")["partitions"][0]["dropped"], 1);
     live.ok("consume t --queue q -e --exec false");
+}
+
+#[test]
+fn exhausted_messages_are_kept_until_a_retry_and_a_reset_or_trim_counts_them() {
+    let live = with_messages("a\nb\nc\n");
+    let settings = live.json("group configure q --max-deliveries 2");
+    assert_eq!(settings["backoff_ms"], json!([1000, 5000, 15000, 60000]));
+    let output = live.run("consume t --queue q -e --exec false", "");
+    assert_reports(&output, 1, "the message is kept");
+    assert_reports(&output, 1, "3 message(s) are kept");
+    let described = live.ok("group describe q");
+    assert!(
+        described.contains("`imprint group retry q` delivers"),
+        "{described}"
+    );
+    let said = live.ok("group reset q t --to end --dry-run");
+    assert!(said.ends_with(" 3 skipped\n"), "{said}");
+    live.ok("topic trim t --before 1 -y");
+    let partition = &live.json("group describe q")["partitions"][0];
+    assert_eq!([&partition["dropped"], &partition["kept"]], [1, 2]);
+    live.ok("group retry q");
+    assert_eq!(live.sorted("consume t --queue q -e"), ["b", "c"]);
+    assert_eq!(live.json("group describe q")["partitions"][0]["dropped"], 1);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! A queue copies to its dead-letter topic only what the user who directed that may copy.
 
-use super::{Secured, X, acl};
+use super::{Secured, X, acl, users::assert_fails};
 use crate::{
     queues::{configure, next, produce, state},
     transactions::read,
@@ -62,6 +62,11 @@ async fn each_copy_needs_the_rights_of_whoever_directed_it() {
         .unwrap();
     assert_copied(admin, &["secret"]).await;
 
+    assert_fails(
+        access.delete_user(&user.name).await,
+        "USER_IN_USE",
+        r#"["q"]"#,
+    );
     access
         .revoke(vec![acl(&user.name, (Write, Topic), "loot")])
         .await
@@ -70,6 +75,33 @@ async fn each_copy_needs_the_rights_of_whoever_directed_it() {
     assert_held_up(admin, "lacks the write right").await;
     direct(admin).await;
     assert_copied(admin, &["secret", "late"]).await;
+    access.delete_user(&user.name).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn health_names_a_queue_whose_right_was_revoked_before_any_dead_letter() {
+    let mut secured = Secured::start(1).await;
+    secured.create_topic("loot").await;
+    let write = |user: &str| acl(user, (Write, Topic), "loot");
+    let user = secured
+        .user(vec![acl("", (Admin, Group), "q"), write("")])
+        .await;
+    let (admin, client) = (&secured.admin, secured.client(&user));
+    let directed = configure(&client, "q", |to| {
+        to.dead_letter_topic = Some("loot".into())
+    });
+    directed.await.unwrap();
+    let is_named = async || {
+        let status = format!("{:?}", admin.admin().replication_status().await);
+        status.contains(r#"queue \"q\": dead letters cannot be written"#)
+    };
+    assert!(!is_named().await);
+    admin
+        .access()
+        .revoke(vec![write(&user.name)])
+        .await
+        .unwrap();
+    eventually!("health names the queue", is_named().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

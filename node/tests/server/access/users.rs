@@ -21,7 +21,7 @@ use tonic::{Code, Streaming};
 const REVOKED_WITHIN: Duration = Duration::from_secs(5);
 
 #[track_caller]
-fn assert_fails(result: Result<impl Debug, ClientError>, reason: &str, text: &str) {
+pub(super) fn assert_fails(result: Result<impl Debug, ClientError>, reason: &str, text: &str) {
     let error = result.unwrap_err();
     assert!(
         error.reason() == Some(reason) && error.message().contains(text),

@@ -1,20 +1,26 @@
-//! Warns of the queues that retention is about to overtake, and of those that stand still, among those that this node coordinates.
+//! Warns of the queues that retention is about to overtake, of those that stand still, and of those that keep exhausted messages,
+//! among those that this node coordinates.
 
 use super::{Health, mirrors::summarize};
 use crate::{
-    controller::QUEUES_TOPIC,
+    config::keys,
+    controller::{QUEUES_TOPIC, configs::DEAD_LETTER_TOPIC},
     core::{
         CONTROLLER,
         coordinator::place_in,
         queues::waits::{SHORT_RETENTION, named_topics},
     },
-    queues::{QueuesState, Span},
+    failure::Subreason,
+    queues::{Kept, QueuesState, Span},
+    support::suggest::suggest,
 };
 use std::{collections::BTreeSet, sync::Arc};
 
 impl Health {
     pub(crate) fn queue_warning(&self) -> Option<String> {
-        let mut risks = BTreeSet::new();
+        let (mut risks, mut sources) = (BTreeSet::new(), BTreeSet::new());
+        let controller = self.node.controller();
+        let configs = &controller.sections.configs.groups;
         for log in self.local_partitions(QUEUES_TOPIC) {
             if self.node.led_replica(log).is_none() {
                 continue;
@@ -25,6 +31,11 @@ impl Health {
             }
             let unwritten = shard.dead_letter_errors.lock().clone();
             shard.read(|state| {
+                let queues = state.queues();
+                for (group, _, queue) in queues.filter(|(group, ..)| configs.contains_key(*group)) {
+                    sources.insert((group.to_owned(), queue.topic.clone()));
+                }
+                risks.extend(self.kept_warnings(state));
                 for (group, id) in unwritten.keys() {
                     if let Some(queue) = state.queue(group, *id)
                         && queue.spans.iter().any(Span::is_dead_letter)
@@ -51,12 +62,34 @@ impl Health {
             });
         }
         // A queue that no worker has begun has no outlook, and the cluster's first has no coordinator either.
-        let state = self.node.controller();
-        let places = state.topics.get(QUEUES_TOPIC);
-        for (group, topic) in named_topics(&state) {
+        let places = controller.topics.get(QUEUES_TOPIC);
+        let coordinates = |group: &str| {
             let log = places.map_or(CONTROLLER, |all| place_in(Arc::clone(all), group).group());
-            if self.node.led_replica(log).is_some()
-                && let Some(topic) = state.topics.get(topic)
+            self.node.led_replica(log).is_some()
+        };
+        for (group, own) in configs {
+            let Some(target) = own
+                .get(DEAD_LETTER_TOPIC.name)
+                .filter(|_| coordinates(group))
+            else {
+                continue;
+            };
+            let read = sources.range((group.clone(), String::new())..);
+            let read =
+                read.map_while(|(own, topic)| (own == group).then_some(Some(topic.as_str())));
+            let check = |source| self.node.check_directors(own, source, target);
+            let refusal = read.chain([None]).try_for_each(check).err();
+            if let Some(Subreason::PermissionDenied | Subreason::Unauthenticated) =
+                refusal.and_then(|it| it.subreason())
+            {
+                let risk = "dead letters cannot be written, since whoever set their topic lacks a right; grant it, or repeat \
+                            `imprint group configure --dead-letter` as another user";
+                risks.insert((group.clone(), risk.to_owned()));
+            }
+        }
+        for (group, topic) in named_topics(&controller) {
+            if coordinates(group)
+                && let Some(topic) = controller.topics.get(topic)
                 && self.node.short_retention(group, topic).is_some()
             {
                 risks.insert((group.to_owned(), SHORT_RETENTION.to_owned()));
@@ -67,5 +100,27 @@ impl Health {
                 .iter()
                 .map(|(group, risk)| format!("queue {group:?}: {risk}")),
         )
+    }
+
+    /// Each with its group.
+    fn kept_warnings(&self, state: &QueuesState) -> Vec<(String, String)> {
+        let limit = Kept::max_bytes(self.node.settings.get(keys::QUEUES_MAX_STATE_BYTES));
+        let full = match state.kept_bytes() >= limit {
+            true => "; no more can be kept, so further ones are delivered again and again",
+            false => "",
+        };
+        let groups = state.record().groups.iter();
+        let warnings = groups.filter_map(|(name, group)| {
+            let queues = group.queues.values();
+            let count: u64 = queues.map(|it| it.kept.resting.count(0..u64::MAX)).sum();
+            (count > 0).then(|| {
+                let retry = suggest("group retry").arg(name).to_string();
+                let warning = format!(
+                    "{count} message(s) are kept after too many failed deliveries{full}; `{retry}` delivers them again"
+                );
+                (name.clone(), warning)
+            })
+        });
+        warnings.collect()
     }
 }

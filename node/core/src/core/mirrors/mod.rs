@@ -272,7 +272,7 @@ impl Mirrors {
 
     fn fetched_limits(&self) -> FetchedLimits {
         FetchedLimits::new(
-            self.node.batch_sizes.ceiling.bytes,
+            self.node.batch_sizes.ceiling.for_dead_letter().bytes,
             self.max_inflated_bytes(),
         )
     }

@@ -9,13 +9,17 @@ use crate::{
         ControllerState, is_internal,
         settings::{Compression, TopicSettings},
     },
-    core::routing::lookup::{Found, partition_in},
+    core::{
+        batch_size::SizeLimit,
+        routing::lookup::{Found, partition_in},
+    },
     failure::{Failure, Reason},
     permits::{AppendPermit, Wanted},
     request::context::CallContext,
     version::PACKED_BATCHES,
 };
 use bytes::Bytes;
+use imprint_client::group::is_dead_letter_header;
 use imprint_proto::{
     batch::{AdmissionError, AdmittedBatch},
     limits::BatchLimits,
@@ -30,17 +34,32 @@ impl Produce {
         partition: u32,
         context: &CallContext,
     ) -> Result<(Found, BatchLimits), Failure> {
-        let (sizes, length) = (self.node.batch_sizes, batch.len() as u64);
-        sizes.ceiling.check("batch", length)?;
+        let sizes = self.node.batch_sizes;
+        self.check_size(batch, sizes.ceiling)?;
         let look = |state: &ControllerState| {
             let found = partition_in(state, topic, partition)?;
             let limit = sizes.of_topic(&TopicSettings::of(&found.topic.settings));
-            limit.check("batch", length)?;
+            let limit = self.check_size(batch, limit)?;
             Ok((found, self.node.batch_limits_up_to(limit.bytes)))
         };
         let (found, limits) = self.router.look_up(context, look).await?;
         self.disks.check_room_of(&found)?;
         Ok((found, limits))
+    }
+
+    /// Returns the limit that holds for this batch. It reads only a batch that is slightly too large, and may be a dead letter.
+    fn check_size(&self, batch: &Bytes, limit: SizeLimit) -> Result<SizeLimit, Failure> {
+        let Err(refusal) = limit.check("batch", batch.len() as u64) else {
+            return Ok(limit);
+        };
+        let wider = limit.for_dead_letter();
+        let read =
+            AdmittedBatch::admit(batch.clone(), 0, &self.node.batch_limits_up_to(wider.bytes));
+        let is_dead_letter = read.is_ok_and(|read| {
+            let mut headers = read.frames().flat_map(|frame| frame.headers().flatten());
+            read.message_count() == 1 && headers.any(|header| is_dead_letter_header(header.key))
+        });
+        is_dead_letter.then_some(wider).ok_or(refusal)
     }
 
     /// Checks the batch's layout and checksums, and compresses it if its topic says so.

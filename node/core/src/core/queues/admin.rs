@@ -182,7 +182,7 @@ impl Queues {
                         ..Outlook::default()
                     });
                     if let (Some(known), QueueDetail::Outlook) = (outlook, detail) {
-                        let window = queue.start..queue.end();
+                        let window = queue.first_needed()..queue.end();
                         outlook = Some(self.outlook(group, &found, window, known, context).await);
                     }
                     let notes = (errors.get(id).cloned(), blockages.get(id).cloned());

@@ -94,6 +94,12 @@ impl Queues {
                 );
                 return Err(Failure::new(Reason::FeatureInactive, message));
             }
+            if !queue.kept.is_empty() && !self.has_kept_jobs() {
+                let message = format!(
+                    "queue {group:?} keeps exhausted messages, which needs logical version 9: finish the upgrade of this cluster first"
+                );
+                return Err(Failure::new(Reason::FeatureInactive, message));
+            }
             let end = end_of(one.partition);
             let mut queue = Queue {
                 topic: topic.name.clone(),

@@ -201,6 +201,7 @@ impl Queues {
         // The proposer may not have heard of these settings yet.
         let own = self.rules(&command.group);
         command.rules.has_dead_letters |= own.has_dead_letters;
+        command.rules.keeps_exhausted |= own.keeps_exhausted;
         if command.rules.backoff_ms.is_empty() {
             command.rules.backoff_ms = own.backoff_ms;
         }

@@ -1,7 +1,8 @@
 //! Writes rejected and exhausted messages to their group's dead-letter topic, with the headers of KIP-1191.
 //!
 //! An offset is done only after its dead letter is committed. So a crash can repeat a dead letter, and a topic that is missing or
-//! refuses the write holds up the queue. So does a missing right of the user who directed the letters: see `directors`.
+//! refuses the write holds up the queue. So does a missing right of the user who directed the letters: see `directors`. A letter is
+//! never cut, so one that is too large for the topic waits too.
 
 use super::{
     Coordinator, Queues,
@@ -20,10 +21,11 @@ use crate::{
 use imprint_client::group::is_dead_letter_header;
 use imprint_proto::{
     batch::{
-        BatchBuilder, BuildError, FrameView, HeaderValue, Message, PRODUCER_HEADER_KEY,
+        BatchBuilder, BuildError, FrameView, HEADER_LEN, HeaderValue, Message, PRODUCER_HEADER_KEY,
         StampedBatch, UserHeader, user_headers,
     },
     kafka::{EXTRA_HEADER, ExtraBuilder},
+    limits::DEAD_LETTER_BYTES,
     v1,
 };
 use imprint_raft::planted::Bug;
@@ -57,11 +59,12 @@ impl Queues {
             shard.read(|state| state.queue(group, id).filter(has_letters).cloned())
         {
             let sent = Box::pin(self.send_dead_letters(coordinator, group, id, &queue));
-            let ranges = match sent.await {
-                Ok(ranges) => ranges,
-                Err(_) if Bug::ArchiveBeforeDeadLetter.is_planted() => {
-                    vec![(queue.start, queue.end())]
-                }
+            let written = match sent.await {
+                Ok(written) => written,
+                Err(_) if Bug::ArchiveBeforeDeadLetter.is_planted() => DeadLettered {
+                    ranges: vec![(queue.start, queue.end())],
+                    keeps_exhausted: false,
+                },
                 Err(failure) => {
                     let error = failure.to_string();
                     if shard
@@ -83,7 +86,7 @@ impl Queues {
                 }
             };
             shard.dead_letter_errors.lock().remove(&key);
-            let change = QueueChange::DeadLettered(DeadLettered { ranges });
+            let change = QueueChange::DeadLettered(written);
             self.change_here(coordinator, group, id, change).await?;
         }
         Ok(())
@@ -96,12 +99,13 @@ impl Queues {
         group: &str,
         id: u64,
         queue: &Queue,
-    ) -> Result<Vec<(u64, u64)>, Failure> {
+    ) -> Result<DeadLettered, Failure> {
         let context = &CallContext::node(ATTEMPT);
         let log = [coordinator.log.id];
         let state = self.router.confirm_deletion(log).await?.state();
         let configs = ShareConfigs::of(&state, &self.node.settings, group);
         let Some(topic) = configs.dead_letter_topic.clone() else {
+            let keeps_exhausted = configs.keeps_exhausted;
             let ranges = queue.ranges().filter(|(_, span)| span.is_dead_letter());
             let ranges = Vec::from_iter(ranges.map(|(offsets, _)| (offsets.start, offsets.end)));
             tracing::warn!(
@@ -110,9 +114,13 @@ impl Queues {
                 partition = queue.partition,
                 from = ranges.first().map(|range| range.0),
                 upto = ranges.last().map(|range| range.1),
-                "rejected and exhausted messages are dropped: the queue has no dead-letter topic"
+                keeps_exhausted,
+                "the queue has no dead-letter topic: rejected messages are dropped, and exhausted ones unless it keeps them"
             );
-            return Ok(ranges);
+            return Ok(DeadLettered {
+                ranges,
+                keeps_exhausted,
+            });
         };
         let target = self
             .router
@@ -120,7 +128,11 @@ impl Queues {
             .await?;
         configs.check_topic(&queue.topic)?;
         check_takes_dead_letters(&target.topic)?;
-        self.check_directors(&state.sections.configs.groups[group], &queue.topic, &topic)?;
+        self.node.check_directors(
+            &state.sections.configs.groups[group],
+            Some(&queue.topic),
+            &topic,
+        )?;
         let pending = queue.ranges().filter(|(_, span)| span.is_dead_letter());
         let pending = pending.flat_map(|(offsets, span)| offsets.map(|offset| (offset, *span)));
         let mut pending = Vec::from_iter(pending.take(MAX_LETTERS));
@@ -138,13 +150,15 @@ impl Queues {
             group,
             queue,
             now_us: self.clock.now_micros(),
-            batch: BatchBuilder::new(self.node.batch_limits_up_to(limit.bytes)),
+            batch: BatchBuilder::new(self.node.batch_limits_up_to(limit.for_dead_letter().bytes)),
             ranges: Vec::new(),
         };
         let refused = |error: BuildError| {
-            Failure::new(Reason::BatchTooLarge, format!("topic {topic:?}: {error}"))
+            let message = format!("topic {topic:?} needs a higher max_batch_bytes: {error}");
+            Failure::new(Reason::BatchTooLarge, message)
         };
-        letters.fill(&pending, &originals).map_err(refused)?;
+        let filled = letters.fill(&pending, &originals, limit.bytes);
+        filled.map_err(refused)?;
         let request = v1::SendRequest {
             topic: topic.clone(),
             partition: target.index,
@@ -152,7 +166,10 @@ impl Queues {
             ..Default::default()
         };
         self.produce.send(request, context).await?;
-        Ok(letters.ranges)
+        Ok(DeadLettered {
+            ranges: letters.ranges,
+            keeps_exhausted: false,
+        })
     }
 
     /// Plain batches with the messages that the log still has. Shortens `pending` to what one read covers.
@@ -209,11 +226,12 @@ fn target_in(state: &ControllerState, topic: &str, queue: &Queue) -> Result<Foun
 }
 
 impl Letters<'_> {
-    /// Adds as many as fit. A message that does not fit alone, or is no longer in the log, leaves only its headers.
+    /// Adds as many as fit. Only a single one may pass `max_bytes`. A message that is no longer in the log leaves only its headers.
     fn fill(
         &mut self,
         pending: &[(u64, Span)],
         originals: &[StampedBatch],
+        max_bytes: u64,
     ) -> Result<(), BuildError> {
         let frames = originals.iter().flat_map(|batch| {
             batch
@@ -221,15 +239,19 @@ impl Letters<'_> {
                 .map(|frame| (frame.offset(batch.base_offset()), frame))
         });
         let mut frames = frames.peekable();
+        let mut most_bytes = HEADER_LEN as u64;
         for (offset, span) in pending {
             while frames.next_if(|(at, _)| at < offset).is_some() {}
             let original = frames
                 .next_if(|(at, _)| at == offset)
                 .map(|(_, frame)| frame);
+            most_bytes += original.map_or(0, |frame| frame.len_bytes() as u64) + DEAD_LETTER_BYTES;
+            if most_bytes > max_bytes && !self.batch.is_empty() {
+                break;
+            }
             match self.push(*offset, span, original) {
-                Ok(()) => {}
                 Err(_) if !self.batch.is_empty() => break,
-                Err(_) => self.push(*offset, span, None)?,
+                pushed => pushed?,
             }
             self.ranges.push((*offset, offset + 1));
         }

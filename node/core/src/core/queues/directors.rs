@@ -7,11 +7,11 @@ use super::{QueueDetail, Queues};
 use crate::{
     access::{Principal, Resource, Right},
     controller::configs::{
-        ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, Definition, SHARE_DELAY, directs,
-        directs_dead_letters, record_delay_start,
+        ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, Definition, SHARE_DELAY, directors,
+        directs, directs_dead_letters, record_delay_start,
     },
     core::{access::Rule, carried::Carried, local::LocalNode},
-    failure::Failure,
+    failure::{Failure, Subreason},
     queues::SetOrder,
     request::context::CallContext,
     version::QUEUE_SAFEGUARDS,
@@ -29,7 +29,11 @@ impl LocalNode {
         of: &Definition,
     ) -> Option<Principal> {
         Principal::from_stored(configs.get(&of.director_key())?)
-            .filter(|director| director.login.is_some() || !self.access.is_required())
+            .filter(|director| self.is_accountable(director))
+    }
+
+    fn is_accountable(&self, director: &Principal) -> bool {
+        director.login.is_some() || !self.access.is_required()
     }
 
     /// Names the queues whose dead letters are written without a check of anyone's rights.
@@ -49,6 +53,52 @@ impl LocalNode {
                 &names[..names.len().min(MAX_NAMED)]
             )
         })
+    }
+
+    /// Whoever named the dead-letter topic must be allowed to read `source` and write `target`, and whoever turned on copies, to read
+    /// `source`, if that is known. `configs` are the group's.
+    pub(in crate::core) fn check_directors(
+        &self,
+        configs: &BTreeMap<String, String>,
+        source: Option<&str>,
+        target: &str,
+    ) -> Result<(), Failure> {
+        let read = source.map(|source| (Right::Read, Resource::Topic(source)));
+        let needs = Vec::from_iter(
+            read.into_iter()
+                .chain([(Right::Write, Resource::Topic(target))]),
+        );
+        for (config, director) in directors(configs) {
+            if !self.is_accountable(&director) {
+                continue;
+            }
+            let needs = match config == DEAD_LETTER_TOPIC.name {
+                true => &needs[..],
+                false => read.as_slice(),
+            };
+            let decided = self.access.decide(&director, needs);
+            decided.map_err(|failure| Failure {
+                message: format!("whoever set {config} may not: {}", failure.message),
+                ..failure
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Refuses to delete a user without whose rights a queue could write no dead letters.
+    pub(in crate::core) fn check_directs_nothing(&self, user: &str) -> Result<(), Failure> {
+        let state = self.controller();
+        let names = state.queues_directed_by(user);
+        if names.is_empty() {
+            return Ok(());
+        }
+        let problem = format!(
+            "{} queue(s) write dead letters with the rights of user {user:?}, and would stop: {:?}; first repeat each one's \
+             `imprint group configure --dead-letter` as another user, or clear that setting",
+            names.len(),
+            &names[..names.len().min(MAX_NAMED)]
+        );
+        Err(Subreason::UserInUse.failure(problem))
     }
 }
 
@@ -155,34 +205,48 @@ impl Queues {
         }
         Ok(())
     }
+}
 
-    /// Whoever named the dead-letter topic must be allowed to read `source` and write `target`, and whoever turned on copies, to read
-    /// `source`. `configs` are the group's.
-    pub(super) fn check_directors(
-        &self,
-        configs: &BTreeMap<String, String>,
-        source: &str,
-        target: &str,
-    ) -> Result<(), Failure> {
-        let needs = [
-            (Right::Read, Resource::Topic(source)),
-            (Right::Write, Resource::Topic(target)),
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        access::password::PasswordRecord,
+        controller::{
+            kafka_access::{ChangeCredentials, CredentialChange},
+            mutation::Mutation,
+        },
+        core::tests::{activate_latest_version, with_topic},
+    };
+
+    #[tokio::test(start_paused = true)]
+    async fn a_user_who_directs_dead_letters_outlasts_their_last_kafka_credential() {
+        let cluster = with_topic().await;
+        activate_latest_version(&cluster).await;
+        let mut state = cluster.core(1).controller().as_ref().clone();
+        let own = [
+            (DEAD_LETTER_TOPIC.name.to_owned(), Some("dead".to_owned())),
+            (
+                DEAD_LETTER_TOPIC.director_key(),
+                Principal::forwarded("ada", None, None).to_stored(),
+            ),
         ];
-        for (config, needs) in [
-            (&DEAD_LETTER_TOPIC, &needs[..]),
-            (&DEAD_LETTER_COPIES, &needs[..1]),
-        ] {
-            let is_off = configs.get(DEAD_LETTER_COPIES.name).map(String::as_str) != Some("true");
-            if let Some(director) = self.node.director(configs, config)
-                && !(config.name == DEAD_LETTER_COPIES.name && is_off)
-            {
-                let decided = self.node.access.decide(&director, needs);
-                decided.map_err(|failure| Failure {
-                    message: format!("whoever set {} may not: {}", config.name, failure.message),
-                    ..failure
-                })?;
-            }
+        let direct = ChangeConfigs {
+            groups: [("q".to_owned(), own.into())].into(),
+            ..ChangeConfigs::default()
+        };
+        direct.apply(&mut state).unwrap();
+        let record = PasswordRecord::new("a password", [1; 32]);
+        for (sha512, password) in [(false, Some(record)), (false, None), (true, None)] {
+            let changes = Vec::from(["ada", "bob"].map(|user| CredentialChange {
+                user: user.to_owned(),
+                sha512,
+                password: password.clone(),
+            }));
+            ChangeCredentials { changes }.apply(&mut state).unwrap();
         }
-        Ok(())
+        let users = &state.sections.users.by_name;
+        assert_eq!(Vec::from_iter(users.keys()), ["ada"]);
+        assert!(users["ada"].password.is_none());
     }
 }

@@ -1,11 +1,13 @@
-//! A coordinator's background work: it ends locks and pauses, has dead letters written, and compares its queues with their logs.
+//! A coordinator's background work: it ends locks and pauses, has dead letters written, brings retried messages back, and compares
+//! its queues with their logs.
 
 use super::{Coordinator, Queues, partition_of_queue};
 use crate::{
     core::{Found, ask_each},
     failure::Failure,
     queues::{
-        DeleteQueue, ExpireLocks, Outlook, QueueChange, QueueEdit, QueuesState, Span, TrimQueue,
+        DeleteQueue, ExpireLocks, Outlook, QueueChange, QueueEdit, QueuesState, RetryKept, Span,
+        TrimQueue,
     },
     replicated::StateMachine,
     request::context::CallContext,
@@ -51,6 +53,7 @@ struct Driver<'a> {
 enum Job {
     Expire(String, u64),
     DeadLetters(String, u64),
+    Retry(String, u64),
     Survey,
 }
 
@@ -85,6 +88,10 @@ fn due(queues: &Queues, coordinator: &Coordinator) -> Vec<Job> {
             if queue.spans.iter().any(Span::is_dead_letter) {
                 due.push(Job::DeadLetters(group.to_owned(), id));
             }
+            if !queue.kept.retried.is_empty() && queue.next_portion(&queues.rules(group)).is_some()
+            {
+                due.push(Job::Retry(group.to_owned(), id));
+            }
         }
     });
     due
@@ -107,6 +114,10 @@ async fn work(driver: &Driver<'_>, coordinator: &Coordinator, job: Job) -> Job {
             let _writer = driver.writers.acquire().await;
             queues.write_dead_letters(coordinator, group, *id).await
         }
+        Job::Retry(group, id) => {
+            let change = QueueChange::Retry(RetryKept { begins: false });
+            queues.change_here(coordinator, group, *id, change).await
+        }
         Job::Survey => survey(queues, coordinator).await,
     };
     if let Err(failure) = result {
@@ -127,7 +138,7 @@ async fn survey(queues: &Queues, coordinator: &Coordinator) -> Result<(), Failur
         for (group, id, queue) in state.queues() {
             let key = (group.to_owned(), id);
             match partition_of_queue(&controller, id, queue) {
-                Some(found) => live.push((key, found, queue.start..queue.end())),
+                Some(found) => live.push((key, found, queue.first_needed()..queue.end())),
                 // A higher id is of a topic that this node has not heard of yet.
                 None if id < controller.next_partition_id() => {
                     changes.push((key, QueueChange::Delete(DeleteQueue::ANY)))
@@ -151,7 +162,8 @@ async fn survey(queues: &Queues, coordinator: &Coordinator) -> Result<(), Failur
             for (key, outlook) in &outlooks {
                 let (queue, log_start) = (state.queue(&key.0, key.1), outlook.log.start);
                 if queue.is_some_and(|queue| {
-                    !(queue.is_copy() && is_mirror(&queue.topic)) && queue.overtaken(log_start) > 0
+                    !(queue.is_copy() && is_mirror(&queue.topic))
+                        && queue.overtaken(log_start) + queue.kept.resting.count(0..log_start) > 0
                 }) {
                     changes.push((key.clone(), QueueChange::Trim(TrimQueue { log_start })));
                 }

@@ -11,7 +11,7 @@ use crate::{
         routing::lookup::check_not_internal,
     },
     failure::{Failure, Reason},
-    queues::{Ack, AckRun, Acknowledge, QueueChange, holder_of},
+    queues::{Ack, AckKind, AckRun, Acknowledge, QueueChange, holder_of},
     request::context::CallContext,
 };
 use std::{sync::Arc, time::Duration};
@@ -28,6 +28,8 @@ pub struct QueueRequest {
     pub acks: Vec<(Found, Vec<Ack>)>,
     /// Replaces the backoff for the releases among them.
     pub pause_ms: Option<u32>,
+    /// Its releases get the default backoff.
+    pub is_native: bool,
     pub fetch: Option<QueueFetch>,
 }
 
@@ -74,7 +76,12 @@ impl Queues {
         self.node.check_not_stopping()?;
         self.place_or_create(group, context).await?;
         let (mut order, mut outcomes, mut fetched) = (Order::default(), Vec::new(), Vec::new());
+        let configs = self.node.share_configs(group);
         for (found, acks) in request.acks {
+            let default_backoff_ms = match acks.iter().any(|ack| ack.kind == AckKind::Release) {
+                true if request.is_native => configs.default_backoff_ms.to_vec(),
+                _ => Vec::new(),
+            };
             let (reply, outcome) = oneshot::channel();
             outcomes.push(outcome);
             match self
@@ -87,6 +94,7 @@ impl Queues {
                         holder,
                         runs,
                         pause_ms: request.pause_ms,
+                        default_backoff_ms,
                     }),
                     reply: Some(reply),
                 }),
@@ -94,7 +102,7 @@ impl Queues {
             }
         }
         let (reply, granted) = oneshot::channel();
-        let (configs, mut throttled_for) = (self.node.share_configs(group), None);
+        let mut throttled_for = None;
         let may_be_long = request.fetch.as_ref().is_some_and(|it| !it.looks_once);
         if let Some(mut fetch) = request.fetch {
             fetch.partitions.retain(|found| {

@@ -1,4 +1,4 @@
-//! Confirms the configs by which a queue gives a message up: its delivery limit, and that it has no dead-letter topic.
+//! Confirms the configs by which a queue gives a message up: its delivery limit, and that it neither dead-letters nor keeps it.
 //!
 //! A command carries them as its proposer knew them. Most commands give nothing up, and need no confirmation.
 
@@ -45,6 +45,7 @@ impl Queues {
             let configs = ShareConfigs::of(&state, node, &command.group);
             command.rules.delivery_limit = configs.delivery_limit;
             command.rules.has_dead_letters |= configs.dead_letter_topic.is_some();
+            command.rules.keeps_exhausted |= configs.keeps_exhausted;
         } else {
             shard.read(|state| give_nothing_up(state, command));
         }
@@ -128,6 +129,7 @@ fn give_nothing_up(state: &QueuesState, command: &mut QueueCommand) {
                             holder: span.holder,
                             runs: vec![run],
                             pause_ms: None,
+                            default_backoff_ms: Vec::new(),
                         };
                         QueueEdit::of(id, QueueChange::Acknowledge(renewal))
                     }));
@@ -181,6 +183,7 @@ mod tests {
                 kind,
             }],
             pause_ms: None,
+            default_backoff_ms: Vec::new(),
         })
     }
 
@@ -215,6 +218,7 @@ mod tests {
                     epoch: 0,
                     generation: 0,
                     after: Vec::new(),
+                    keys: Vec::new(),
                 })
             };
             let put = this.core.queues.put_change("q", &found, 0, false);

@@ -59,7 +59,9 @@ use crate::{
     permits::Budget,
     queues::{PutQueue, Queue, QueueChange, QueueRules, QueuesState},
     request::context::CallContext,
-    version::{KEY_ORDER, MIRROR_SAFEGUARDS, QUEUE_DELAYS, QUEUE_RETRIES, QUEUE_SAFEGUARDS},
+    version::{
+        KEPT_JOBS, KEY_ORDER, MIRROR_SAFEGUARDS, QUEUE_DELAYS, QUEUE_RETRIES, QUEUE_SAFEGUARDS,
+    },
 };
 use imprint_raft::seams::{Clock, Entropy};
 use parking_lot::Mutex;
@@ -147,6 +149,7 @@ impl Queues {
                 Vec::new()
             },
             pauses_abandoned: self.node.controller().versions.is_on(QUEUE_RETRIES),
+            keeps_exhausted: configs.keeps_exhausted,
         }
     }
 
@@ -162,6 +165,10 @@ impl Queues {
 
     fn has_safeguards(&self) -> bool {
         self.node.controller().versions.is_on(QUEUE_SAFEGUARDS)
+    }
+
+    fn has_kept_jobs(&self) -> bool {
+        self.node.controller().versions.is_on(KEPT_JOBS)
     }
 
     fn has_order(&self) -> bool {

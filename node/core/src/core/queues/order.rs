@@ -51,7 +51,7 @@ impl Queues {
                 let problem = format!(
                     "queue {group:?} has begun messages in {begun} partition(s), and a change of its order could break theirs; let the \
                      workers finish them, or stop the workers and `imprint group reset` those partitions to the start offsets that \
-                     `imprint group describe` shows, which repeats the later messages"
+                     `imprint group describe` shows, which repeats the later messages and forgets the kept ones"
                 );
                 return Err(Failure::invalid(SHARE_ORDER.name, problem));
             }

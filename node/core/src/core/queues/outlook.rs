@@ -30,7 +30,7 @@ fn bytes_from(log: LogExtent, offset: u64) -> u64 {
 }
 
 impl Queues {
-    /// `window` is from the queue's start to its first undelivered offset.
+    /// `window` is from the queue's first unfinished or kept offset to its first undelivered offset.
     /// `known` has the current log, and perhaps an earlier `oldest`, which saves a read while the queue stands still.
     pub(super) async fn outlook(
         &self,

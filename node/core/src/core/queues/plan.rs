@@ -26,6 +26,8 @@ pub(super) struct Plan {
     pub batches: Vec<Arc<Stored>>,
     /// For [`crate::queues::Claim::after`].
     pub after: Vec<u64>,
+    /// For [`crate::queues::Claim::keys`].
+    pub keys: Vec<(u64, u64)>,
 }
 
 impl Allowance {
@@ -206,6 +208,7 @@ pub(super) mod tests {
         limits_unfinished: true,
         backoff_ms: Vec::new(),
         pauses_abandoned: true,
+        keeps_exhausted: false,
     };
 
     /// A batch for each range, in a log that ends at `end`.
@@ -247,6 +250,7 @@ pub(super) mod tests {
             epoch: 1,
             generation: 0,
             after: Vec::new(),
+            keys: Vec::new(),
         });
         let acquired = queue.apply(&claim, &RULES, 0).acquired;
         acquired.into_iter().map(|(offsets, _)| offsets).collect()
@@ -258,6 +262,7 @@ pub(super) mod tests {
             holder: 1,
             runs,
             pause_ms: None,
+            default_backoff_ms: Vec::new(),
         });
         assert_eq!(queue.apply(&acks, &RULES, 0).refusal, None);
     }

@@ -1,7 +1,7 @@
 //! What descriptions and metrics show of a queue.
 
 use super::Queues;
-use crate::queues::{Blockage, Outlook, Phase, Queue, Span};
+use crate::queues::{Blockage, Kept, Outlook, Phase, Queue, Span};
 use std::{ops::Range, time::Duration};
 
 /// How much a description asks of the partitions' leaders.
@@ -22,7 +22,9 @@ pub struct QueueStatus {
     pub partition: u32,
     /// The first offset that is neither finished nor trimmed.
     pub start_offset: u64,
-    /// The finished offsets after it.
+    /// 0 if that is not known.
+    pub log_start: u64,
+    /// The finished offsets after `start_offset`.
     pub finished: Vec<Range<u64>>,
     /// The partition's Raft term when the queue last grew; 0 if that is not known.
     pub term: u64,
@@ -38,8 +40,12 @@ pub struct QueueStatus {
     pub rejected: u64,
     pub exhausted: u64,
     pub redeliveries: u64,
-    /// Exhausted without a dead letter.
+    /// Exhausted and neither dead-lettered nor kept, or removed from the log while kept.
     pub dropped: u64,
+    /// Exhausted, or behind such a message with their key. They wait for an operator, and are no part of the backlog.
+    pub kept: u64,
+    /// Their offsets, and those of the retried ones that have yet to return.
+    pub kept_offsets: Kept,
     pub dead_letters_pending: u64,
     /// Why the last attempt to write dead letters failed.
     pub dead_letter_error: Option<String>,
@@ -75,12 +81,11 @@ pub struct Blocker {
 impl QueueStatus {
     fn new(queue: &Queue, outlook: Option<Outlook>, dead_letter_error: Option<String>) -> Self {
         let end_offset = outlook.map(|outlook| outlook.log.end);
-        let start_offset = queue
-            .start
-            .max(outlook.map_or(0, |outlook| outlook.log.start));
+        let log_start = outlook.map_or(0, |outlook| outlook.log.start);
+        let start_offset = queue.start.max(log_start);
         let backlog = |end: u64| {
             let done = queue.count(start_offset..end, |span| span.phase == Phase::Done);
-            end.saturating_sub(start_offset) - done
+            end.saturating_sub(start_offset) - done + queue.kept.retried.count(log_start..end)
         };
         let is_released = |span: &Span| span.phase == Phase::Available && span.deliveries > 0;
         let dead_letters_pending = queue.count(0..u64::MAX, Span::is_dead_letter);
@@ -90,6 +95,7 @@ impl QueueStatus {
             topic: queue.topic.clone(),
             partition: queue.partition,
             start_offset,
+            log_start,
             term: queue.epoch,
             end_offset,
             backlog: end_offset.map(backlog),
@@ -99,17 +105,19 @@ impl QueueStatus {
             rejected: queue.rejected,
             exhausted: queue.exhausted,
             redeliveries: queue.redeliveries,
-            dropped: queue.dropped,
+            dropped: (queue.dropped).saturating_add(queue.kept.resting.count(0..log_start)),
+            kept: queue.kept.resting.count(log_start..u64::MAX),
+            kept_offsets: queue.kept.clone(),
             dead_letters_pending,
             dead_letter_error: dead_letter_error.filter(|_| dead_letters_pending > 0),
             waiting: queue.count(start_offset..u64::MAX, |span| span.phase == Phase::Waiting),
             delayed: Some(0),
             next_due: None,
             trimmed: queue.trimmed,
-            overtaken: queue.overtaken(start_offset),
+            overtaken: queue.overtaken(log_start),
             warnings: Vec::from_iter(outlook.and_then(|outlook| outlook.risk).map(str::to_owned)),
             is_ordered: queue.is_ordered,
-            is_drained: queue.spans.is_empty(),
+            is_drained: queue.spans.is_empty() && queue.kept.retried.is_empty(),
             blocked: 0,
             blockers: Vec::new(),
         }
@@ -134,16 +142,18 @@ impl QueueStatus {
             .extend(blockage.stall(queue).or_else(|| blockage.full_window()));
     }
 
-    /// How many finished offsets a reset to `offset` replays, and how many unfinished ones it skips.
+    /// How many finished offsets a reset to `offset` replays, and how many unfinished or kept ones it skips.
     pub(super) fn effect_of_reset(&self, offset: u64) -> (u64, u64) {
         let finished_in = |from: u64, to: u64| -> u64 {
             let overlap = |own: &Range<u64>| own.end.min(to).saturating_sub(own.start.max(from));
             self.finished.iter().map(overlap).sum()
         };
         let start = self.start_offset;
+        let passed = start.saturating_sub(offset) + finished_in(start.max(offset), u64::MAX);
         (
-            start.saturating_sub(offset) + finished_in(start.max(offset), u64::MAX),
-            offset.saturating_sub(start) - finished_in(start, offset),
+            passed.saturating_sub(self.kept_offsets.count(offset..u64::MAX)),
+            offset.saturating_sub(start) - finished_in(start, offset)
+                + self.kept_offsets.count(0..offset),
         )
     }
 

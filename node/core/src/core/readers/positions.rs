@@ -235,7 +235,7 @@ pub(super) fn of_groups(
     reply
 }
 
-/// A queue is at its first job that is not done: one that is delayed, held, paused or waiting for its dead letter is still needed.
+/// A queue is at its first job that is not done: one that is delayed, held, paused, kept or waiting for its dead letter is still needed.
 pub(super) fn of_queues(
     state: &QueuesState,
     topics: &BTreeMap<String, AskedTopic>,
@@ -252,7 +252,7 @@ pub(super) fn of_queues(
         }
         for (topic, asked) in read {
             reply.started_queues.insert((topic.clone(), name.clone()));
-            let start = |_, id| Some(group.queues.get(&id)?.start);
+            let start = |_, id| Some(group.queues.get(&id)?.first_needed());
             reply.add(asked, (Kind::Queue, name.as_str()), start);
         }
     }

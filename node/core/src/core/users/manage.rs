@@ -107,6 +107,7 @@ impl UserAdmin {
         let name = request.name;
         check_user("name", &name)?;
         self.current(context).await?.user(&name)?;
+        self.node.check_directs_nothing(&name)?;
         self.change(DeleteUser { name }, context).await?;
         Ok(v1::DeleteUserResponse {})
     }

@@ -26,7 +26,12 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
         (labels, status)
     }));
     type Read = fn(&QueueStatus) -> Option<u64>;
-    let levels: [(&str, &str, Read); 9] = [
+    let levels: [(&str, &str, Read); 10] = [
+        (
+            "queue_kept_messages",
+            "Exhausted messages that a queue keeps until they are retried, and those behind them with their key",
+            |one| Some(one.kept),
+        ),
         (
             "queue_backlog_messages",
             "Messages that a queue has not finished, including those in flight",
@@ -84,8 +89,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
         .iter()
         .map(|(labels, status)| (&labels[..], status.redeliveries));
     counters(encoder, "queue_redeliveries", help, series)?;
-    let help =
-        "Messages that a queue lost at its delivery limit, since it had no dead-letter topic";
+    let help = "Messages that a queue dropped at its delivery limit, or kept until retention or a trim removed them";
     let series = rows.iter().map(|(labels, one)| (&labels[..], one.dropped));
     counters(encoder, "queue_dropped", help, series)?;
     let help = "Offsets that retention or a trim removed before a queue had finished them";

@@ -82,6 +82,8 @@ async fn describe_queue(
             "rejected": one.rejected,
             "exhausted": one.exhausted,
             "dropped": one.dropped,
+            "kept": one.kept,
+            "first_kept": one.first_kept_offset.map(|offset| offset.to_string()),
             "waiting": one.waiting,
             "delayed": one.delayed,
             "next_due_ms": one.next_due_ms,
@@ -99,7 +101,8 @@ async fn describe_queue(
             "delivery_limit": settings.delivery_limit,
             "max_in_flight": settings.max_in_flight,
             "dead_letter_topic": settings.dead_letter_topic,
-            "backoff_ms": settings.backoff.clone().unwrap_or_default().pauses_ms,
+            "backoff_ms": settings.backoff.as_ref().map_or(&settings.default_backoff_ms, |own| &own.pauses_ms),
+            "drops_exhausted": settings.drop_exhausted(),
             "delay_ms": settings.delay_ms(),
             "ordered": settings.order() == v1::QueueOrder::Key,
         })

@@ -1,6 +1,7 @@
 //! The configs that direct a queue's dead letters, and who set them.
 
 use super::{ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, Definition};
+use crate::{access::Principal, controller::ControllerState};
 use std::collections::BTreeMap;
 
 impl Definition {
@@ -32,4 +33,31 @@ impl ChangeConfigs {
 pub fn directs_dead_letters(edits: &BTreeMap<String, Option<String>>) -> bool {
     let value = |config: &Definition| edits.get(config.name)?.as_deref();
     directs(value(&DEAD_LETTER_TOPIC)) || value(&DEAD_LETTER_COPIES) == Some("true")
+}
+
+/// Those of a group's configs that send something to a dead-letter topic, each with who set it, if that is recorded.
+pub fn directors(configs: &BTreeMap<String, String>) -> Vec<(&'static str, Principal)> {
+    let value = |config: &Definition| configs.get(config.name).map(String::as_str);
+    let has_topic = directs(value(&DEAD_LETTER_TOPIC));
+    let has_copies = has_topic && value(&DEAD_LETTER_COPIES) == Some("true");
+    let both = [
+        (&DEAD_LETTER_TOPIC, has_topic),
+        (&DEAD_LETTER_COPIES, has_copies),
+    ];
+    let directing = both.into_iter().filter(|(_, is_on)| *is_on);
+    Vec::from_iter(directing.filter_map(|(config, _)| {
+        let director = Principal::from_stored(configs.get(&config.director_key())?)?;
+        Some((config.name, director))
+    }))
+}
+
+impl ControllerState {
+    /// The queues that write dead letters with this user's rights.
+    pub fn queues_directed_by(&self, user: &str) -> Vec<&str> {
+        let groups = self.sections.configs.groups.iter();
+        let directed = groups.filter(|(_, own)| {
+            (directors(own).iter()).any(|(_, director)| director.user() == Some(user))
+        });
+        directed.map(|(group, _)| group.as_str()).collect()
+    }
 }

@@ -201,6 +201,13 @@ pub const SHARE_BACKOFF: Definition = config(
 )
 .or("");
 
+pub const SHARE_EXHAUSTED: Definition = config(
+    "imprint.share.exhausted",
+    Choice(&["keep", "drop"]),
+    "What a share group without a dead-letter topic does with a message at the delivery limit.",
+)
+.or("keep");
+
 pub const SHARE_DELAY: Definition = config(
     "imprint.share.delay.ms",
     Values::Delay,
@@ -291,6 +298,7 @@ pub const GROUP: &[Definition] = &[
     DEAD_LETTER_TOPIC,
     SHARE_BACKOFF,
     SHARE_DELAY,
+    SHARE_EXHAUSTED,
     SHARE_ORDER,
     SHARE_TOPICS,
     config("share.assignment.interval.ms", int(0), "No effect in Imprint: it assigns at once.").or("0").like("group.share.assignment.interval.ms"),

@@ -1,4 +1,4 @@
-//! Describes and resets a queue, and ends its pauses.
+//! Describes and resets a queue, and retries its messages.
 
 use super::Queues;
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
         queues::QueueStatus,
     },
     failure::{Failure, Reason},
-    queues::{EndPauses, Phase, QueueChange},
+    queues::{EndPauses, Phase, QueueChange, QueueEdit, RetryKept, TrimQueue},
     request::context::CallContext,
     support::btree,
     version::QUEUE_RETRIES,
@@ -129,23 +129,39 @@ impl Queues {
         self.control.need_feature(QUEUE_RETRIES, context).await?;
         self.existing_queue(group, context).await?;
         let (indexes, mut chosen, mut messages) = (btree::set(partitions), Vec::new(), 0);
+        let (mut retries, mut kept) = (Vec::new(), 0);
         for one in self
-            .describe_queues(group, QueueDetail::State, context)
+            .describe_queues(group, QueueDetail::Backlog, context)
             .await?
         {
-            if one.waiting > 0
+            if one.waiting + one.kept > 0
                 && (topic.is_empty() || one.topic == *topic)
                 && (indexes.is_empty() || indexes.contains(&one.partition))
             {
                 self.authorize(context, Right::Read, Resource::Topic(&one.topic))?;
-                chosen.push(self.router.find(&one.topic, one.partition, context).await?);
-                messages += one.waiting;
+                let found = self.router.find(&one.topic, one.partition, context).await?;
+                let (log_start, id) = (one.log_start, found.group().0);
+                let retry = RetryKept { begins: true };
+                // What the log no longer has is counted as dropped first.
+                let changes = [
+                    QueueChange::Trim(TrimQueue { log_start }),
+                    QueueChange::Retry(retry),
+                ];
+                if one.kept > 0 {
+                    retries.extend(changes.map(|change| QueueEdit::of(id, change)));
+                }
+                chosen.push(found);
+                messages += one.waiting + one.kept;
+                kept += one.kept;
             }
         }
         let change = QueueChange::EndPauses(EndPauses {});
         self.change_each(group, Some(&chosen), change, context)
             .await?;
-        Ok(v1::RetryQueueResponse { messages })
+        if let Some(place) = self.place(group, context).await? {
+            self.edit(&place, group, &retries, context).await?;
+        }
+        Ok(v1::RetryQueueResponse { messages, kept })
     }
 
     async fn existing_queue(
@@ -179,10 +195,13 @@ impl Queues {
 }
 
 fn partition(status: QueueStatus) -> v1::QueuePartition {
+    let retried = status.kept_offsets.retried.first();
     v1::QueuePartition {
         topic: status.topic,
         partition: status.partition,
-        start_offset: Some(status.start_offset),
+        start_offset: Some(status.start_offset.min(retried.unwrap_or(u64::MAX))),
+        kept: status.kept,
+        first_kept_offset: status.kept_offsets.resting.first(),
         end_offset: status.end_offset,
         backlog: status.backlog,
         in_flight: status.in_flight,

@@ -72,6 +72,7 @@ impl Queues {
             member: request.member_id,
             acks: vec![(found, acks)],
             pause_ms: request.retry_after_ms,
+            is_native: true,
             fetch: None,
         };
         let reply = self.exchange(exchange, context).await?;

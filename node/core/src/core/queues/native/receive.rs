@@ -73,6 +73,7 @@ impl Queues {
             member: worker.member_id.clone(),
             acks,
             pause_ms: None,
+            is_native: true,
             fetch,
         };
         let reply = self.exchange(exchange, context).await?;
@@ -88,7 +89,9 @@ impl Queues {
             lock_ms: as_ms(reply.lock),
             delivery_limit: configs.delivery_limit.into(),
             drops: configs.dead_letter_topic.is_none(),
-            has_backoff: !configs.backoff_ms.is_empty() && self.has_delays(),
+            keeps_exhausted: configs.keeps_exhausted,
+            has_backoff: !configs.backoff_ms.is_empty() && self.has_delays()
+                || !configs.default_backoff_ms.is_empty(),
             trimmed: reply.trimmed,
             outcomes: results.map(|result| outcome_of(result).into()).collect(),
             ..Default::default()

@@ -5,8 +5,8 @@ use crate::{
     access::{Resource, Right},
     controller::configs::{
         ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DELIVERY_LIMIT, ISOLATION_LEVEL,
-        LOCK_DURATION, MAX_IN_FLIGHT, SHARE_BACKOFF, SHARE_DELAY, SHARE_ORDER, SHARE_START,
-        SHARE_TOPICS, ShareStart,
+        LOCK_DURATION, MAX_IN_FLIGHT, SHARE_BACKOFF, SHARE_DELAY, SHARE_EXHAUSTED, SHARE_ORDER,
+        SHARE_START, SHARE_TOPICS, ShareStart,
     },
     controller::mutation::Mutation,
     core::queues::{
@@ -147,6 +147,8 @@ impl Queues {
         };
         v1::QueueSettings {
             order: order.into(),
+            drop_exhausted: Some(!configs.keeps_exhausted),
+            default_backoff_ms: configs.default_backoff_ms.to_vec(),
             lock_ms: Some(as_ms(configs.lock_duration)),
             delivery_limit: Some(configs.delivery_limit.into()),
             max_in_flight: Some(configs.max_in_flight),
@@ -226,7 +228,9 @@ fn configs(settings: v1::QueueSettings) -> Result<BTreeMap<String, Option<String
     let backoff = settings
         .backoff
         .map(|backoff| Vec::from_iter(backoff.pauses_ms.iter().map(u32::to_string)).join(","));
+    let exhausted = (settings.drop_exhausted).map(|drops| if drops { "drop" } else { "keep" });
     let configs = [
+        (SHARE_EXHAUSTED, text(exhausted)),
         (SHARE_BACKOFF, backoff),
         (SHARE_DELAY, text(settings.delay_ms)),
         (LOCK_DURATION, text(settings.lock_ms)),

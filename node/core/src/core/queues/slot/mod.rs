@@ -170,6 +170,7 @@ impl Slot {
             runs,
             batches,
             after,
+            keys,
         } = Some(plan).filter(|plan| !plan.runs.is_empty())?;
         let change = QueueChange::Claim(Claim {
             holder,
@@ -177,6 +178,7 @@ impl Slot {
             epoch,
             generation: queue.generation,
             after,
+            keys,
         });
         queue.predict(&change, rules);
         self.claimed_at = Some(Instant::now());

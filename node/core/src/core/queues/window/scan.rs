@@ -26,6 +26,7 @@ const BLOCKERS: usize = 5;
 /// The first unfinished message of its key, or one without a key.
 pub(super) struct Ready {
     pub offset: u64,
+    key: Option<Key>,
     deliveries: u16,
     /// Earlier offsets with its key that are only predicted to be done.
     after: Vec<u64>,
@@ -149,6 +150,7 @@ impl Window {
                 if phase == Phase::Available && !is_early && offset >= self.log_start {
                     scan.ready.push_back(Ready {
                         offset,
+                        key,
                         deliveries,
                         after: std::mem::take(&mut chain.finishing),
                     });
@@ -194,6 +196,7 @@ impl Window {
             }
             allowance.records -= 1;
             plan.after.append(&mut ready.after);
+            plan.keys.extend(ready.key.map(|key| (offset, key.get())));
             runs.push((offset..offset + 1, true));
             scan.ready.remove(at);
             if is_suspect {

@@ -137,6 +137,7 @@ impl Planner {
                 epoch: 1,
                 generation: self.1.generation,
                 after: plan.after,
+                keys: plan.keys,
             });
             self.0.predict(&claim, &RULES);
             changes.push(claim);
@@ -226,7 +227,10 @@ impl World {
         let ranges = vec![(0, u64::MAX)];
         self.commit(vec![
             QueueChange::Expire(ExpireLocks {}),
-            QueueChange::DeadLettered(DeadLettered { ranges }),
+            QueueChange::DeadLettered(DeadLettered {
+                keeps_exhausted: false,
+                ranges,
+            }),
         ]);
     }
 }
@@ -237,6 +241,7 @@ fn ack((holder, offset): (u64, u64), kind: AckKind) -> QueueChange {
         holder,
         runs: vec![AckRun { from, to, kind }],
         pause_ms: None,
+        default_backoff_ms: Vec::new(),
     })
 }
 

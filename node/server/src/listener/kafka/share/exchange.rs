@@ -223,6 +223,7 @@ impl Exchange<'_> {
             member: self.member.id.to_string(),
             acks,
             pause_ms: None,
+            is_native: false,
             fetch,
         };
         let (acks, fetched, lock) = match core.queues.exchange(request, &context).await {

@@ -112,9 +112,29 @@ async fn a_delay_holds_back_blocked_messages_too_and_ends_by_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_drop_or_a_written_dead_letter_frees_the_key() {
+async fn a_kept_message_holds_its_key_and_no_other() {
     for_each_kind(&[], async |queue, mut one, _| {
         queue.configure(|to| to.delivery_limit = Some(2)).await;
+        queue.write("a0 a1").await;
+        one.expect("a0").await;
+        one.step(Release, "a0", "a0*2").await;
+        one.step(Release, "a0", "").await;
+        queue.write("b2").await;
+        one.expect("b2").await;
+        one.step(Accept, "b2", "").await;
+        assert_eq!(queue.retry().await, 2);
+        one.expect("a0").await;
+        one.step(Accept, "a0", "a1").await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drop_or_a_written_dead_letter_frees_the_key() {
+    for_each_kind(&[], async |queue, mut one, _| {
+        queue
+            .configure(|to| (to.delivery_limit, to.drop_exhausted) = (Some(2), Some(true)))
+            .await;
         queue.append(batch_of("a0 a1 a2 a3 a4 a5")).await;
         one.expect("a0").await;
         one.step(Reject, "a0", "a1").await;

@@ -75,7 +75,7 @@ impl<'a> Queue<'a> {
         Self { broker, name }
     }
 
-    /// It is ordered, and its locks outlast any test.
+    /// It is ordered, it has no backoff, and its locks outlast any test.
     async fn create(broker: &'a Broker, name: &str, topic_settings: &[(&str, &str)]) -> Self {
         let topic = NewTopic {
             name: name.into(),
@@ -88,6 +88,7 @@ impl<'a> Queue<'a> {
         let configured = queue.configure(|to| {
             to.set_order(QueueOrder::Key);
             to.lock_ms = Some(HOUR_MS);
+            to.backoff = Some(v1::QueueBackoff::default());
             to.start = Some(v1::queue_settings::Start::Earliest(true));
         });
         configured.await;

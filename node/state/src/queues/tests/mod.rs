@@ -1,5 +1,7 @@
 //! The state machine against a model that keeps every offset by itself, and its bounds.
 
+mod kept;
+
 use super::*;
 use crate::replicated::StateMachine;
 use rand::{Rng, SeedableRng, rngs::StdRng};
@@ -16,6 +18,7 @@ const RULES: QueueRules = QueueRules {
     limits_unfinished: true,
     backoff_ms: Vec::new(),
     pauses_abandoned: true,
+    keeps_exhausted: false,
 };
 const BACKOFF_MS: [u32; 3] = [0, 700, 2500];
 /// The time between two commands of a random history.
@@ -53,6 +56,7 @@ fn claim(holder: u64, from: u64, to: u64) -> QueueChange {
         epoch: 1,
         generation: 0,
         after: Vec::new(),
+        keys: Vec::new(),
     })
 }
 
@@ -62,6 +66,7 @@ fn ack(holder: u64, from: u64, to: u64, kind: AckKind) -> QueueChange {
         holder,
         runs,
         pause_ms: None,
+        default_backoff_ms: Vec::new(),
     })
 }
 
@@ -158,6 +163,7 @@ impl Model {
                 holder,
                 runs,
                 pause_ms,
+                ..
             }) => {
                 let each = || {
                     runs.iter()
@@ -197,7 +203,7 @@ impl Model {
                     }
                 }
             }
-            QueueChange::DeadLettered(DeadLettered { ranges }) => {
+            QueueChange::DeadLettered(DeadLettered { ranges, .. }) => {
                 for (_, state) in self.offsets.range_mut(ranges[0].0..ranges[0].1) {
                     if matches!(state.0, Phase::Rejected | Phase::Exhausted) {
                         *state = DONE;
@@ -227,6 +233,7 @@ fn random_change(rng: &mut StdRng, model: &Model) -> QueueChange {
                 epoch: 1,
                 generation: 0,
                 after: Vec::new(),
+                keys: Vec::new(),
             })
         }
         15 => QueueChange::Undo(UndoClaim {
@@ -256,6 +263,7 @@ fn random_change(rng: &mut StdRng, model: &Model) -> QueueChange {
                 holder,
                 runs,
                 pause_ms,
+                default_backoff_ms: Vec::new(),
             })
         }
         16 => QueueChange::Release(ReleaseHeld { holder }),
@@ -265,6 +273,7 @@ fn random_change(rng: &mut StdRng, model: &Model) -> QueueChange {
         }
         19 if model.has_retries && rng.random_bool(0.2) => QueueChange::EndPauses(EndPauses {}),
         _ => QueueChange::DeadLettered(DeadLettered {
+            keeps_exhausted: false,
             ranges: vec![(from, to)],
         }),
     }
@@ -393,6 +402,7 @@ fn a_full_state_still_grants_the_oldest_message_of_an_ordered_queue() {
             epoch: 1,
             generation,
             after: Vec::new(),
+            keys: Vec::new(),
         });
         let mut command = command(1, change);
         command.rules.max_state_bytes = max_state_bytes;
@@ -417,7 +427,9 @@ fn a_full_state_refuses_new_queues_and_fragments_but_not_ordinary_work() {
             ..command(id, change)
         })[0]
             .refusal;
-        assert!(state.snapshot().len() as u64 <= 2 * LIMIT + 200);
+        // The size that a queue counts as is fixed, so it lacks this later field.
+        let kept = imprint_proto::envelope::encode(&Kept::default()).len() * state.queues().count();
+        assert!((state.snapshot().len() - kept) as u64 <= 2 * LIMIT + 200);
         refusal
     };
     let opened = (1..100)

@@ -120,8 +120,19 @@ impl Admin {
     ) -> Result<v1::Topic, ClientError> {
         let request = v1::GetTopicRequest {
             name: name.to_owned(),
-            detect_key_hash: false,
             min_topic_id,
+            ..Default::default()
+        };
+        let reply = self.client.ask_with(request, self.policy()).await?;
+        Ok(reply.topic.unwrap_or_default())
+    }
+
+    /// As [`Admin::get_topic`], after the cluster has settled the partitioner of a topic with several partitions.
+    pub(crate) async fn get_settled_topic(&self, name: &str) -> Result<v1::Topic, ClientError> {
+        let request = v1::GetTopicRequest {
+            name: name.to_owned(),
+            settle_partitioner: true,
+            ..Default::default()
         };
         let reply = self.client.ask_with(request, self.policy()).await?;
         Ok(reply.topic.unwrap_or_default())
@@ -136,7 +147,7 @@ impl Admin {
         let request = v1::GetTopicRequest {
             name: topic.to_owned(),
             detect_key_hash: true,
-            min_topic_id: 0,
+            ..Default::default()
         };
         let reply = self.client.ask_with(request, self.policy()).await?;
         Ok(Some(reply.key_hash).filter(|hash| !hash.is_empty()))

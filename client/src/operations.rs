@@ -195,6 +195,17 @@ impl Admin {
     /// # Errors
     /// The [common errors](ClientError#common-errors).
     pub async fn replication_status(&self) -> Result<v1::ReplicationStatus, ClientError> {
-        self.client.ask(v1::GetReplicationStatusRequest {}).await
+        let request = v1::GetReplicationStatusRequest { check_keys: false };
+        self.client.ask(request).await
+    }
+
+    /// As [`Admin::replication_status`], and its warnings also name the topics whose keys arrive by two partitioners. That takes
+    /// up to a second.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
+    pub async fn replication_status_with_keys(&self) -> Result<v1::ReplicationStatus, ClientError> {
+        let request = v1::GetReplicationStatusRequest { check_keys: true };
+        self.client.ask(request).await
     }
 }

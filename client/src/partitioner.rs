@@ -1,8 +1,10 @@
 //! Which partition a message belongs to.
 
+use imprint_proto::v1;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The partition of `key` among `partitions`; 0 if there are none.
+/// The partition of `key` among `partitions` by [`Partitioner::Xxh3`]; 0 if there are none. A topic may have another
+/// partitioner, which `v1::Topic::partitioner` names.
 ///
 /// The rule is a contract between clients in any language, so that one key always meets the same partition:
 /// **the XXH3-64 hash, with seed 0, of the key's bytes, as an unsigned number, modulo the number of
@@ -29,7 +31,8 @@ pub fn partition_for_key(key: &[u8], partitions: u32) -> u32 {
     (xxh3_64(key) % count) as u32
 }
 
-/// How a producer maps keys to partitions. All producers of a topic must agree, or a key's messages lose their order.
+/// How a producer maps keys to partitions. All producers of a topic must agree, or a key's messages lose their order. So a
+/// producer uses [`OfTopic`](Self::OfTopic) unless it is given another.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Partitioner {
@@ -40,6 +43,9 @@ pub enum Partitioner {
     Murmur2,
     /// The default of librdkafka, and so of kcat and most clients in Python, Go and .NET that wrap it.
     Crc32,
+    /// The one that the topic names. The first producer that needs it has the cluster settle it: as the one that placed the
+    /// stored keys, or else `Murmur2`. Where there is no topic to ask, as in [`partition`](Self::partition), it is `Murmur2`.
+    OfTopic,
 }
 
 impl Partitioner {
@@ -47,17 +53,38 @@ impl Partitioner {
     pub fn partition(self, key: &[u8], partitions: u32) -> u32 {
         match self {
             Self::Xxh3 => partition_for_key(key, partitions),
-            Self::Murmur2 => (murmur2(key) & 0x7fff_ffff) % partitions.max(1),
+            Self::Murmur2 | Self::OfTopic => (murmur2(key) & 0x7fff_ffff) % partitions.max(1),
             Self::Crc32 => crc32fast::hash(key) % partitions.max(1),
         }
     }
 
-    /// Every partitioner, with its name in `GetTopicResponse.key_hash`.
+    /// Every hash, with its name in `Topic.partitioner` and `GetTopicResponse.key_hash`.
     pub const NAMED: &[(&str, Self)] = &[
         ("xxh3", Self::Xxh3),
         ("murmur2", Self::Murmur2),
         ("crc32", Self::Crc32),
     ];
+
+    /// The hash of this name in [`NAMED`](Self::NAMED).
+    pub fn named(name: &str) -> Option<Self> {
+        let named = Self::NAMED.iter().find(|(known, _)| *known == name);
+        named.map(|(_, hash)| *hash)
+    }
+
+    /// Its name in [`NAMED`](Self::NAMED), or `auto`.
+    pub fn name(self) -> &'static str {
+        let named = Self::NAMED.iter().find(|(_, hash)| *hash == self);
+        named.map_or("auto", |(name, _)| name)
+    }
+
+    /// A topic's hash, if that is settled.
+    pub fn of(topic: &v1::Topic) -> Option<Self> {
+        match topic.partitioner.as_str() {
+            // From a server whose clients all use it.
+            "" => Some(Self::Xxh3),
+            name => Self::named(name),
+        }
+    }
 }
 
 /// 32-bit MurmurHash2 with Kafka's seed.

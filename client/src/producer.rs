@@ -137,7 +137,7 @@ impl Default for ProducerOptions {
 pub struct NewMessage<'a> {
     /// The target partition. If unset, `key` chooses it; without a key, the producer changes partition after each batch.
     pub partition: Option<u32>,
-    /// Chooses the partition (see [`partition_for_key`](crate::partition_for_key)) and travels as the header [`KEY_HEADER`].
+    /// Chooses the partition (see [`Partitioner`](crate::Partitioner)) and travels as the header [`KEY_HEADER`].
     pub key: Option<&'a [u8]>,
     /// The message body (Kafka's value).
     pub payload: &'a [u8],
@@ -458,11 +458,16 @@ impl Client {
 }
 
 impl Producer {
-    /// Chooses how keys map to partitions. Call it before the first message.
+    /// Maps keys to partitions by this in place of the topic's partitioner. Call it before the first message.
     #[must_use]
     pub fn with_partitioner(self, partitioner: crate::Partitioner) -> Self {
         self.router.set_partitioner(partitioner);
         self
+    }
+
+    /// What maps keys to partitions. It is [`OfTopic`](crate::Partitioner::OfTopic) only until the topic's is settled.
+    pub fn partitioner(&self) -> crate::Partitioner {
+        self.router.partitioner()
     }
 
     /// Sets whether time spent waiting for the user's write quota is added to the
@@ -494,7 +499,8 @@ impl Producer {
     /// # Errors
     /// The message was not accepted and will not be stored. After [`ProduceError::UnknownPartition`],
     /// [`ProduceError::Message`] or [`ProduceError::ReservedHeader`] the producer remains usable. [`ProduceError::Call`] and
-    /// [`ProduceError::Closed`] mean that it has stopped.
+    /// [`ProduceError::Closed`] mean that it has stopped, with one exception: the first message with a key may wait for a call that
+    /// settles the topic's partitioner, and if that fails, the next one tries again.
     pub async fn send(&self, message: NewMessage<'_>) -> Result<Delivery, ProduceError> {
         self.send_at(message, None).await
     }
@@ -518,7 +524,10 @@ impl Producer {
                 self.router.check_exists(partition).await?;
                 PartitionChoice::Partition(partition)
             }
-            (None, Some(key)) => PartitionChoice::Key(key),
+            (None, Some(key)) => {
+                self.router.prepare_for_keys().await?;
+                PartitionChoice::Key(key)
+            }
             (None, None) => PartitionChoice::RoundRobin(shared.round_robin.load(Ordering::Relaxed)),
         };
         let trace = trace_of(&message, &shared.options);

@@ -1,6 +1,7 @@
-"""Imprint's batch format and partitioner. See docs/clients.md."""
+"""Imprint's batch format and partitioners. See docs/clients.md."""
 
 import struct
+import zlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
@@ -39,8 +40,26 @@ class Batch:
     flags: int
 
 
-def partition_for_key(key: bytes, partitions: int) -> int:
-    return xxh3(key) % partitions
+def murmur2(key: bytes) -> int:
+    """MurmurHash2 with Kafka's seed, and without its highest bit."""
+
+    def mix(value: int) -> int:
+        return value * 0x5BD1E995 & 0xFFFFFFFF
+
+    state = 0x9747B28C ^ len(key)
+    for at in range(0, len(key), 4):
+        word = int.from_bytes(key[at : at + 4], "little")
+        is_whole = at + 4 <= len(key)
+        state = mix(state) ^ mix(mix(word) ^ mix(word) >> 24) if is_whole else mix(state ^ word)
+    state = mix(state ^ state >> 13)
+    return (state ^ state >> 15) & 0x7FFFFFFF
+
+
+def partition_for_key(key: bytes, partitions: int, partitioner: str) -> int:
+    """`partitioner` is the topic's, once it is settled. An older server names none."""
+    if partitions == 1:
+        return 0
+    return {"murmur2": murmur2, "crc32": zlib.crc32, "xxh3": xxh3, "": xxh3}[partitioner](key) % partitions
 
 
 def header(name: bytes, value: bytes) -> bytes:

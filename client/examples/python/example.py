@@ -91,13 +91,15 @@ def read(log: LogServiceStub, topic: str, partition: int) -> Iterator[tuple[int,
 
 def run(channel: grpc.Channel, topic: str) -> None:
     log, admin = LogServiceStub(channel), AdminServiceStub(channel)
-    found = retry(lambda: admin.GetTopic(pb.GetTopicRequest(name=topic), timeout=ATTEMPT_SECONDS))
+    lookup = pb.GetTopicRequest(name=topic, settle_partitioner=True)
+    found = retry(lambda: admin.GetTopic(lookup, timeout=ATTEMPT_SECONDS))
     partitions = len(found.topic.partitions)
 
     orders: dict[int, list[batch.Message]] = defaultdict(list)
     for number in range(20):
         key = f"customer {number % 7}".encode()
-        orders[batch.partition_for_key(key, partitions)].append(batch.Message(f"order {number}".encode(), key))
+        partition = batch.partition_for_key(key, partitions, found.topic.partitioner)
+        orders[partition].append(batch.Message(f"order {number}".encode(), key))
 
     producer = Producer(log, topic)
     for partition, messages in orders.items():

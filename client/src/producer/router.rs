@@ -11,7 +11,7 @@ use crate::error::ClientError;
 use crate::partitioner::Partitioner;
 use imprint_proto::v1;
 use parking_lot::{Mutex, RwLock};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -33,7 +33,12 @@ pub(super) enum PartitionChoice<'a> {
 #[derive(Debug)]
 struct RoutingTable {
     topic_id: u64,
+    /// The caller's choice.
     partitioner: Partitioner,
+    /// The topic's own, once it is settled.
+    settled: Option<Partitioner>,
+    /// Whether a message was to be placed by its key. From then on, lookups have the topic's partitioner settled.
+    has_keys: bool,
     /// One per partition, created on its first message.
     accumulators: Vec<OnceLock<Arc<Accumulator>>>,
     /// Accumulators of deleted topics of the same name whose sender tasks still run, oldest first.
@@ -43,6 +48,13 @@ struct RoutingTable {
 }
 
 impl RoutingTable {
+    fn partitioner(&self) -> Partitioner {
+        match self.partitioner {
+            Partitioner::OfTopic => self.settled.unwrap_or(Partitioner::OfTopic),
+            chosen => chosen,
+        }
+    }
+
     fn partition_count(&self) -> u32 {
         u32::try_from(self.accumulators.len()).unwrap_or(u32::MAX)
     }
@@ -64,6 +76,8 @@ impl RoutingTable {
 pub(super) struct Router {
     shared: Arc<Shared>,
     table: RwLock<RoutingTable>,
+    /// Spares all but the first keyed messages the work of [`Router::prepare_for_keys`].
+    is_ready_for_keys: AtomicBool,
     retired_sender_ended: Notify,
     last_lookup_at: Mutex<Option<Instant>>,
 }
@@ -77,8 +91,11 @@ impl Router {
                 accumulators: vec![OnceLock::new(); topic.partitions.len()],
                 retired_accumulators: Vec::new(),
                 closed: false,
-                partitioner: Partitioner::default(),
+                partitioner: Partitioner::OfTopic,
+                settled: Partitioner::of(topic),
+                has_keys: false,
             }),
+            is_ready_for_keys: AtomicBool::new(false),
             retired_sender_ended: Notify::new(),
             last_lookup_at: Mutex::default(),
         });
@@ -102,6 +119,29 @@ impl Router {
 
     pub fn set_partitioner(&self, partitioner: Partitioner) {
         self.table.write().partitioner = partitioner;
+    }
+
+    pub fn partitioner(&self) -> Partitioner {
+        self.table.read().partitioner()
+    }
+
+    /// Has the topic's partitioner settled, if it is needed. That is done as late as possible, since it goes by the keys that
+    /// others have written until then.
+    pub async fn prepare_for_keys(&self) -> Result<(), ClientError> {
+        if self.is_ready_for_keys.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let is_needed = {
+            let mut table = self.table.write();
+            table.has_keys = true;
+            table.partitioner() == Partitioner::OfTopic && table.partition_count() > 1
+        };
+        if is_needed {
+            // Boxed to keep the future of every send small.
+            Box::pin(self.refresh(None)).await?;
+        }
+        self.is_ready_for_keys.store(true, Ordering::Release);
+        Ok(())
     }
 
     pub fn partition_count(&self) -> u32 {
@@ -151,9 +191,12 @@ impl Router {
     /// accepted only if it equals `seen`, the id that a stream reported.
     pub async fn refresh(&self, seen: Option<u64>) -> Result<(), ClientError> {
         let shared = &self.shared;
-        let topic = shared.client.admin().get_topic(&shared.topic).await?;
+        let topic = self.look_up().await?;
         let mut table = self.table.write();
         let (id, partitions) = (topic.topic_id, topic.partitions.len());
+        if id == table.topic_id {
+            table.settled = Partitioner::of(&topic).or(table.settled);
+        }
         if id == table.topic_id && partitions > table.accumulators.len() {
             table.accumulators.resize_with(partitions, OnceLock::new);
         }
@@ -167,13 +210,29 @@ impl Router {
         );
         let batch_bytes = shared.options.batch_bytes.min(batch_limit_of(&topic));
         shared.batch_bytes.store(batch_bytes, Ordering::Relaxed);
-        table.topic_id = id;
+        (table.topic_id, table.settled) = (id, Partitioner::of(&topic));
         let old = std::mem::replace(&mut table.accumulators, vec![OnceLock::new(); partitions]);
         for accumulator in old.into_iter().filter_map(OnceLock::into_inner) {
             accumulator.retire();
             table.retired_accumulators.push(accumulator);
         }
         Ok(())
+    }
+
+    async fn look_up(&self) -> Result<v1::Topic, ClientError> {
+        let (admin, name) = (self.shared.client.admin(), &*self.shared.topic);
+        let follows_topic = || {
+            let table = self.table.read();
+            table.has_keys && table.partitioner == Partitioner::OfTopic
+        };
+        if !follows_topic() {
+            let topic = admin.get_topic(name).await?;
+            // The first key may have come meanwhile.
+            if !follows_topic() {
+                return Ok(topic);
+            }
+        }
+        admin.get_settled_topic(name).await
     }
 
     /// Moves a retired accumulator's messages to the current accumulators.
@@ -228,7 +287,7 @@ impl Router {
         let count = table.partition_count();
         let partition = match target {
             PartitionChoice::Partition(partition) => partition,
-            PartitionChoice::Key(key) => table.partitioner.partition(key, count),
+            PartitionChoice::Key(key) => table.partitioner().partition(key, count),
             PartitionChoice::RoundRobin(turn) => turn % count.max(1),
         };
         if partition < count {

@@ -33,7 +33,7 @@ pub struct TransactionOptions {
     pub timeout: Duration,
     /// Settings of each topic's producer. `guarantee`, `name` and `stop_at_failure` are ignored.
     pub producer: ProducerOptions,
-    /// How keys map to partitions.
+    /// How keys map to partitions. Default: by each topic's own.
     pub partitioner: Partitioner,
 }
 
@@ -42,7 +42,7 @@ impl Default for TransactionOptions {
         TransactionOptions {
             timeout: Duration::from_secs(60),
             producer: ProducerOptions::default(),
-            partitioner: Partitioner::default(),
+            partitioner: Partitioner::OfTopic,
         }
     }
 }

@@ -204,11 +204,12 @@ async fn one_node_grows_to_three_with_a_kill_during_the_move() {
     assert_eq!(run(&cluster, &read_one), "0");
     fill_and_throttle(&cluster, 1).await;
     refused(&cluster, "member remove 1 --yes", "the last member");
+    run(&cluster, "topic create chosen -r 1");
     cluster.add_node(2, 1);
     // Its seed does not lead the controller.
     cluster.add_node(3, 2);
     wait_down(&cluster, &[]).await;
-    run(&cluster, &format!("topic set-replication {TOPIC} 3"));
+    // The other topic took the default factor, and grows by itself.
     run(&cluster, "topic set-replication bulk 3");
     wait_mid_move(&cluster).await;
     cluster.kill(3);
@@ -227,6 +228,9 @@ async fn one_node_grows_to_three_with_a_kill_during_the_move() {
     }
     run(&cluster, "cluster moves --wait");
     assert_eq!(voters(&cluster).await, [1, 2, 3]);
+    assert_eq!(topic(&cluster, "chosen").await.replication, 1);
+    assert!(!run(&cluster, "cluster status").contains("fewer replicas"));
+    run(&cluster, "topic delete chosen --yes");
     for id in [2, 3] {
         assert_eq!(
             all_sealed(&cluster, id).await,

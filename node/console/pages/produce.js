@@ -11,9 +11,10 @@ import { badge, card, facts, messageAt, notice } from "../widgets.js";
 const MAX_SHOWN_CHARACTERS = 2000;
 /** By the name that the server has for them. `other` leaves the choice to the user. */
 const HASHES = new Map([
-  ["xxh3", "XXH3 of the key, as Imprint's clients"],
+  ["topic", "The topic's partitioner"],
   ["murmur2", "murmur2 of the key, as Kafka's Java client"],
   ["crc32", "CRC32 of the key, as librdkafka"],
+  ["xxh3", "XXH3 of the key"],
   ["other", "Hand"],
 ]);
 
@@ -44,7 +45,7 @@ export function produceAction({ session, cluster, signal }, topic) {
       })
       .catch(() => undefined)
       .finally(() => {
-        values.hash ||= fitting || "xxh3";
+        values.hash ||= fitting === "other" ? "other" : "topic";
         redraw();
       });
     const isByHand = () => !values.key || values.hash === "other";
@@ -82,7 +83,7 @@ export function produceAction({ session, cluster, signal }, topic) {
       if (encoded.length > 0) await post("produce", { ...message, dry_run: true }, signal);
       const all = facts([
         ["Topic", h("b", {}, topic)],
-        ["Partition", hash ? `Chosen by the key's ${hash}` : values.partition],
+        ["Partition", hash ? `Chosen by ${hash === "topic" ? "the topic's partitioner" : `the key's ${hash}`}` : values.partition],
         ["Key", shown(key, "none")],
         ["Value", value === null ? badge("warning", "tombstone") : shown(value, "empty")],
         ["Encoded with", encoded.join(", ") || h("span.muted", {}, "no schema")],
@@ -98,7 +99,7 @@ export function produceAction({ session, cluster, signal }, topic) {
         );
       }
       const question = h("p", {}, "Write this message? Consumers will receive it, and it cannot be taken back.");
-      const warning = Boolean(hash && fitting && hash !== fitting) && notice("warning", advice());
+      const warning = Boolean(hash && fitting && (hash === "topic" ? fitting === "other" : hash !== fitting)) && notice("warning", advice());
       const details = [h("div.card", {}, all), headers.length > 0 && card("Headers", null, facts(headers))];
       return { summary: [question, warning, ...details], apply };
     }

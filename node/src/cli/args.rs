@@ -225,7 +225,7 @@ pub struct ProduceArgs {
     /// Send each empty payload as a tombstone, which deletes its key in a compacted topic
     #[arg(long, short = 'Z')]
     pub tombstones: bool,
-    /// How keys map to partitions [default: xxh3, with a warning if the topic's recent keys fit another]
+    /// How keys map to partitions [default: the topic's partitioner]
     #[arg(long, value_name = "HASH", value_enum, ignore_case = true)]
     pub partitioner: Option<KeyHash>,
     /// Input format
@@ -286,9 +286,9 @@ pub struct ProduceArgs {
 /// The partitioners of `produce`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum KeyHash {
-    /// The default of Imprint's clients
+    /// The hash of older Imprint clients
     Xxh3,
-    /// The default of Kafka's Java client
+    /// The default of new topics, and of Kafka's Java client
     Murmur2,
     /// The default of librdkafka and kcat
     Crc32,

@@ -65,7 +65,7 @@ pub async fn run(context: &Context, mut args: ProduceArgs) -> Result<(), CliErro
         .producer(&args.topic, options(context, &args))
         .await?;
     let producer = producer.with_partitioner(partitioner(&args));
-    warn_of_other_hash(context, &args).await;
+    warn_of_other_hash(context, &args, &producer).await;
     let mut sent = Sent::default();
     let copied = copy(&producer, &args, conversion, &mut sent).await;
     summary(context.format, &args.topic, producer.acknowledged(), &sent)?;
@@ -86,7 +86,7 @@ async fn transact(
     let (timeout, mut sent) = (settings.timeout, Sent::default());
     let mut producer = context.client.transactional_producer(id, settings).await?;
     let topic = producer.topic(&args.topic).await?;
-    warn_of_other_hash(context, args).await;
+    warn_of_other_hash(context, args, topic).await;
     let copied = async {
         copy(topic, args, conversion, &mut sent).await?;
         if args.file.is_none() {
@@ -127,13 +127,14 @@ async fn transact(
 
 fn partitioner(args: &ProduceArgs) -> Partitioner {
     match args.partitioner {
-        None | Some(KeyHash::Xxh3) => Partitioner::Xxh3,
+        None => Partitioner::OfTopic,
+        Some(KeyHash::Xxh3) => Partitioner::Xxh3,
         Some(KeyHash::Murmur2) => Partitioner::Murmur2,
         Some(KeyHash::Crc32) => Partitioner::Crc32,
     }
 }
 
-async fn warn_of_other_hash(context: &Context, args: &ProduceArgs) {
+async fn warn_of_other_hash(context: &Context, args: &ProduceArgs, producer: &Producer) {
     let has_keys =
         args.key.is_some() || args.key_delimiter.is_some() || args.input == InputFormat::Json;
     if !has_keys || args.partition.is_some() || args.partitioner.is_some() {
@@ -141,13 +142,16 @@ async fn warn_of_other_hash(context: &Context, args: &ProduceArgs) {
     }
     // Producing reports any failure that matters.
     let hash = context.client.admin().key_hash(&args.topic).await;
+    let own = producer.partitioner();
     let remedy = match hash.ok().flatten().as_deref() {
-        None | Some("xxh3") => return,
+        None => return,
         Some("other") => "--partition".to_owned(),
+        // One that is not settled will follow the keys.
+        Some(hash) if own == Partitioner::OfTopic || own.name() == hash => return,
         Some(hash) => format!("--partitioner {hash}"),
     };
     say(&format!(
-        "warning: the recent keys of {} were not placed by xxh3, so a key may land in another partition than before, where it \
+        "warning: the recent keys of {} were not placed by its partitioner, so a key may land in another partition than before, where it \
          supersedes nothing; use {remedy}",
         args.topic
     ));

@@ -5,6 +5,7 @@ mod consuming;
 mod exec;
 mod habits;
 mod json_input;
+mod keys;
 mod links;
 mod positions;
 mod process;
@@ -197,7 +198,7 @@ fn json_copies_key_typed_headers_and_binary_payload() {
     assert_eq!(copy["payload_base64"], "/wAK");
     assert_eq!(
         copy["partition"],
-        imprint_client::partition_for_key(&[0xff], 3)
+        imprint_client::Partitioner::Murmur2.partition(&[0xff], 3)
     );
     let headers = json!([
         { "key": "imprint.key", "value_kind": "raw", "value_base64": "/w==" },

@@ -325,6 +325,7 @@ fn only_the_listed_files_extend_core() {
         "core/dispatch.rs",
         "core/front/activity.rs",
         "core/front/describe_node.rs",
+        "core/front/keys.rs",
         "core/front/mod.rs",
         "core/front/partitions.rs",
         "core/front/rights.rs",

@@ -20,7 +20,8 @@ async fn produce_and_check(client: &Client, producer: &Producer, partitions: u32
             trace: None,
         };
         let delivery = producer.send(message).await.expect("accepted");
-        let partition = partition.unwrap_or(partition_for_key(key.as_bytes(), partitions));
+        let partition = partition
+            .unwrap_or(imprint_client::Partitioner::Murmur2.partition(key.as_bytes(), partitions));
         sent.push((delivery, partition, key, payload));
         // Later messages race with those that are being moved.
         if number % 10 == 9 {

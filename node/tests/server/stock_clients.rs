@@ -3,7 +3,7 @@
 use crate::streams::{Nodes, batch};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use imprint_client::{Client, ClientOptions, NewTopic, partition_for_key};
+use imprint_client::{Client, ClientOptions, NewTopic, Partitioner};
 use imprint_proto::{
     batch::{BatchBuilder, Message, ProducerStamp},
     limits::BatchLimits,
@@ -191,18 +191,18 @@ async fn the_key_of_a_text_message_chooses_its_partition() {
         }
     };
     let stored = log.send_text(request(0, &["customer-7", "", "Zoë"])).await;
-    assert_eq!(stored.expect("stored").get_ref().partition, Some(2));
+    assert_eq!(stored.expect("stored").get_ref().partition, Some(1));
     let read = log
-        .poll_text(poll_text(2, 0))
+        .poll_text(poll_text(1, 0))
         .await
         .expect("read")
         .into_inner();
     let keys: Vec<_> = read.records.iter().map(|record| &record.key).collect();
     assert_eq!(keys, ["customer-7", "", "Zoë"]);
-    for conflict in [request(0, &["customer-7", "a"]), request(2, &["a"])] {
+    for conflict in [request(0, &["customer-7", "b"]), request(1, &["b"])] {
         let status = log.send_text(conflict).await.expect_err("two partitions");
         assert!(
-            status.message().contains("\"a\" belongs to partition 1"),
+            status.message().contains("\"b\" belongs to partition 2"),
             "{status}"
         );
     }
@@ -413,7 +413,7 @@ async fn the_python_example_stores_each_message_once_and_reads_only_committed_on
             offset, key, text, ..
         } in read.expect("read").into_inner().records
         {
-            assert_eq!(partition_for_key(key.as_bytes(), 3), partition);
+            assert_eq!(Partitioner::Murmur2.partition(key.as_bytes(), 3), partition);
             assert!(
                 printed.contains(&format!("{partition} {offset} b'{key}' b'{text}'")),
                 "{printed}"

@@ -43,7 +43,7 @@ macro_rules! with_calls {
                 send(SendRequest) -> SendResponse { produce.send, needs [(Write, Topic(&r.topic))], writes r.batch.len() }
                 poll(PollRequest) -> PollResponse { poll_whole, needs to_poll(&r.topic, r.backup), waits millis(r.max_wait_ms) }
                 get_offsets(GetOffsetsRequest) -> GetOffsetsResponse { fetch.get_offsets, needs [(Describe, Topic(&r.topic))] }
-                send_text(SendTextRequest) -> SendResponse { produce.send_text, needs [(Write, Topic(&r.topic))], writes r.encoded_len() }
+                send_text(SendTextRequest) -> SendResponse { place_text, needs [(Write, Topic(&r.topic))], writes r.encoded_len() }
                 poll_text(PollTextRequest) -> PollTextResponse
                     { fetch.poll_text, needs [(Read, Topic(&r.topic))], waits millis(r.max_wait_ms) }
                 offset_for_epoch(OffsetForEpochRequest) -> OffsetForEpochResponse
@@ -156,7 +156,7 @@ macro_rules! with_calls {
                 undrain(UndrainRequest) -> DrainStatus { operations.undrain, needs OPERATOR, audit whole(r), waits LONG }
                 can_stop(CanStopRequest) -> CanStopResponse { operations.can_stop, needs OBSERVER, waits LONG }
                 get_replication_status(GetReplicationStatusRequest) -> ReplicationStatus
-                    { operations.get_replication_status, needs OBSERVER, waits LONG }
+                    { checked_replication_status, needs OBSERVER, waits LONG }
                 describe_node(DescribeNodeRequest) -> NodeDescription
                     { describe_node, needs [(Describe, Cluster), (DescribeConfigs, Cluster)] }
                 get_tiering(GetTieringRequest) -> TieringStatus { admin.get_tiering, needs OBSERVER }

@@ -169,7 +169,7 @@ impl Core {
         let retention = Arc::new(RetentionState::default());
         let compaction = Arc::new(Board::new(settings));
         let health = Health::new(&parts, &node, &control, &disks, &compaction);
-        let fetch = Fetch::new(&parts, &node, &router);
+        let fetch = Fetch::new(&parts, &node, &router, &control);
         let base = Base {
             parts: &parts,
             node: &node,

@@ -31,6 +31,8 @@ use tokio::time::Instant;
 
 /// Between rounds, unless the state changes.
 const ROUND_EVERY: Duration = Duration::from_millis(200);
+/// After a topic could not get its default replicas.
+const GROW_AGAIN_AFTER: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Moves that one leader's node works on. Each copy has up to 8 MiB in flight.
 const MOVES_AT_A_TIME: usize = 8;
@@ -90,11 +92,17 @@ impl Driver<'_> {
                 self.round(self.lead_controller()).await;
             }
         };
+        let growth = async {
+            loop {
+                self.round(self.grow_topics()).await;
+            }
+        };
         tokio::select! {
             biased;
             _ = stopping.wait_for(|stopping| *stopping) => {}
             () = partitions => {}
             () = controller => {}
+            () = growth => {}
         }
     }
 
@@ -248,6 +256,18 @@ impl Driver<'_> {
             Err(error) => one.block(error.to_string()),
         }
         matches!(outcome, Ok(Reconfigured::Done)).then(|| (one.group.id(), one.revision))
+    }
+
+    /// Apart from [`Self::lead_controller`], since its plan waits for other nodes.
+    async fn grow_topics(&self) -> Result<(), Failure> {
+        if self.led(CONTROLLER.0).is_none() {
+            return Ok(());
+        }
+        let outcome = self.core.membership.follow_default_replication().await;
+        if outcome.is_err() {
+            timers::pause(GROW_AGAIN_AFTER).await;
+        }
+        outcome
     }
 
     async fn lead_controller(&self) -> Result<(), Failure> {

@@ -27,7 +27,7 @@ const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) async fn run(context: &Context) -> Result<(), CliError> {
     let (admin, status) = widest_view(context).await?;
     let mut problems = node_problems(&status);
-    let survey = match timeout(SURVEY_TIMEOUT, admin.replication_status()).await {
+    let survey = match timeout(SURVEY_TIMEOUT, admin.replication_status_with_keys()).await {
         Ok(Ok(survey)) => survey,
         Ok(Err(error)) if is_refusal(&error) => return Err(error.into()),
         // The other checks report nodes that don't answer.

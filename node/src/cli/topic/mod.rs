@@ -72,7 +72,7 @@ pub struct CreateArgs {
     /// Number of partitions
     #[arg(long, short = 'p', default_value_t = 1, value_name = "N", value_parser = units::count::<MAX_PARTITIONS_PER_TOPIC>)]
     partitions: u32,
-    /// Replication factor; 0 means 3, or the number of nodes if fewer
+    /// Replication factor; 0 means 3, or the number of nodes until there are three
     #[arg(long, short = 'r', default_value_t = 0, value_name = "N")]
     replication: u32,
     /// Topic setting, such as retention.ms=7d; may be repeated. `transactions` is true unless it is given

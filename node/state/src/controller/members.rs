@@ -6,6 +6,7 @@
 
 use super::{
     ControllerState, ReplicaRecord,
+    default_replication::FactorOrigin,
     mutation::Mutation,
     roster::{AddedMember, RosterRecord},
     state::take,
@@ -114,6 +115,8 @@ impl Mutation for SetLeaving {
             Some(never_joined) => state.remove_member(never_joined),
             None => {}
         }
+        // A cancelled growth does not start again by itself.
+        state.note_resized(&self.targets, FactorOrigin::Unknown);
         state.set_targets(&self.targets)?;
         Ok(Bytes::new())
     }

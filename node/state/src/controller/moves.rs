@@ -5,8 +5,9 @@
 //! Cancelling is a change of the target to the original nodes, so it is safe at any stage.
 
 use super::{
-    ControllerState, PartitionRecord, ReplicaRecord, TopicRecord, min_insync, mutation::Mutation,
-    protection, roster::MoveRecord, state::take,
+    ControllerState, PartitionRecord, ReplicaRecord, TopicRecord,
+    default_replication::FactorOrigin, min_insync, mutation::Mutation, protection,
+    roster::MoveRecord, state::take,
 };
 use crate::{
     failure::{Failure, Subreason},
@@ -61,6 +62,12 @@ impl Mutation for StartMoves {
         {
             if state.versions.is_on(TOPIC_SAFEGUARDS) {
                 state.check_sizes(&self.targets)?;
+            }
+            if self.at_revision.is_none() {
+                state.note_resized(&self.targets, FactorOrigin::Chosen);
+            }
+            if let Some(id) = self.factor_of.filter(|id| !state.topic_was_deleted(*id)) {
+                state.set_factor_origin(id, FactorOrigin::Chosen);
             }
             state.set_targets(&self.targets)?;
             state.follow_replication(self.factor_of);

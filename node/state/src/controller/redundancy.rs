@@ -3,8 +3,11 @@
 //! In Kafka two replicas survive the loss of a broker, and MirrorMaker creates them by default. A Raft majority of two is both of them,
 //! so here they are less available than one replica.
 
-use super::{ControllerState, TopicRecord, configs::UNCLEAN_ELECTION, min_insync};
-use crate::support::{list::abridged, suggest::suggest};
+use super::{
+    ControllerState, TopicRecord, configs::UNCLEAN_ELECTION, default_replication::FactorOrigin,
+    min_insync,
+};
+use crate::support::{btree, list::abridged, suggest::suggest};
 
 /// Topics that one list names.
 const MAX_WARNINGS: usize = 10;
@@ -27,6 +30,7 @@ pub fn warnings<'a>(
         ));
     }
     listed.extend(reduced);
+    listed.extend(below_default(state, &topics));
     listed.extend(unenforced(
         &topics,
         |topic| min_insync::check("", &topic.settings, topic.replication as usize).is_err(),
@@ -38,6 +42,31 @@ pub fn warnings<'a>(
         "unclean.leader.election.enable has no effect, since Raft elects no leader without a majority",
     ));
     listed
+}
+
+/// One warning for the topics that may have taken the default factor, and one for those that did and have not grown yet.
+fn below_default(state: &ControllerState, topics: &[&TopicRecord]) -> Vec<String> {
+    let default = state.default_replication();
+    let shown = btree::set(topics.iter().map(|topic| topic.topic_id));
+    let remedies = [
+        (
+            FactorOrigin::Unknown,
+            "It is not known whether that was chosen: run `imprint topic set-replication` with the factor that is wanted",
+        ),
+        (
+            FactorOrigin::Default,
+            "They are added once enough nodes are up and have the disk space",
+        ),
+    ];
+    let warnings = remedies.into_iter().filter_map(|(origin, remedy)| {
+        let below = state.below_default(origin);
+        let below = below.filter(|topic| shown.contains(&topic.topic_id));
+        let names = abridged(below.map(|topic| topic.name.clone()), MAX_WARNINGS);
+        (!names.is_empty()).then(|| {
+            format!("topic {names}: fewer replicas than the default of {default}. {remedy}")
+        })
+    });
+    warnings.collect()
 }
 
 /// One warning for all the topics that lack replicas since a forced recovery.

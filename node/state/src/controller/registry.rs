@@ -24,6 +24,7 @@ pub(super) const MUTATIONS: &[Handler] = &[
     Handler::of::<super::assignment::AddAssignedPartitions>(),
     Handler::of::<super::assignment::PinLeaders>(),
     Handler::of::<super::deletion::DeleteTopicById>(),
+    Handler::of::<super::partitioner::SettlePartitioner>(),
     // 60 to 79: users, rights and quotas.
     Handler::of::<super::users::PutUser>(),
     Handler::of::<super::users::DeleteUser>(),
@@ -123,5 +124,6 @@ sections! {
     mirrors: super::mirrors::MirrorsRecord,
     recoveries: super::Recoveries,
     standby: super::standby::StandbyRecord,
+    factor_origins: super::default_replication::FactorOrigins,
     former_replication: super::former_replication::FormerReplication,
 }

@@ -6,7 +6,8 @@
 pub mod topic;
 
 use super::{
-    ControllerState, CreateTopic, TRANSACTIONS_TOPIC, TopicRecord, mutation::Mutation, settings,
+    ControllerState, CreateTopic, DEFAULT_REPLICATION, TRANSACTIONS_TOPIC, TopicRecord,
+    default_replication::FactorOrigin, mutation::Mutation, settings,
 };
 use crate::{
     access::users::Users,
@@ -214,6 +215,7 @@ impl ControllerState {
         Err(not_empty(&found))
     }
 
+    /// A topic that gets fewer replicas than it had, for lack of nodes, follows the default from there.
     fn create_for_restore(
         &mut self,
         name: &str,
@@ -221,17 +223,23 @@ impl ControllerState {
         replication: u32,
         settings: BTreeMap<String, String>,
     ) -> Result<TopicRecord, Failure> {
+        let nodes = u32::try_from(self.placeable_nodes().len()).unwrap_or(u32::MAX);
         let answer = self.create_named(CreateTopic {
             name: name.to_owned(),
             partitions: u32::try_from(partitions).unwrap_or(u32::MAX),
-            replication,
+            replication: replication.min(nodes),
             settings,
             token: [0; 16],
         });
         let (field, problem) = (answer.field, answer.reason);
-        answer
-            .topic
-            .ok_or_else(|| invalid(format!("topic {name:?}: {field}: {problem}")))
+        let refused = || invalid(format!("topic {name:?}: {field}: {problem}"));
+        let topic = answer.topic.ok_or_else(refused)?;
+        let origin = match replication as usize {
+            1..DEFAULT_REPLICATION => FactorOrigin::Unknown,
+            _ => FactorOrigin::Default,
+        };
+        self.set_factor_origin(topic.topic_id, origin);
+        Ok(topic)
     }
 
     fn create_restored(&mut self, restored: RestoredTopic, shift: u64) -> Result<(), Failure> {
@@ -314,10 +322,9 @@ impl Mutation for BeginRestore {
         if let Some((first, last)) = ids.first().zip(ids.last()) {
             let shift = state.next_partition_id.saturating_sub(*first);
             let last = check_number("partition id", last.saturating_add(shift))?;
-            for mut topic in self.topics {
+            for topic in self.topics {
                 // A new topic id tells a client of the old cluster that its positions are void.
                 state.next_topic_id = state.next_topic_id.max(topic.topic_id + 1);
-                topic.replication = topic.replication.min(reply.max_replication);
                 state.create_restored(topic, shift)?;
             }
             state.next_partition_id = last + 1;

@@ -3,6 +3,7 @@
 use super::GROUPS_TOPIC;
 use super::{
     command::{Answer, Command, CreateTopic, ReplaceVolume, UpdateTopic, Verdict},
+    default_replication::FactorOrigin,
     producers::Producers,
     protection,
     records::{NodeRecord, PartitionRecord, StateRecord, TopicRecord, roll_record},
@@ -163,7 +164,7 @@ impl ControllerState {
         };
         let nodes = self.placeable_nodes().len();
         let replication = match create.replication {
-            0 => DEFAULT_REPLICATION.min(nodes),
+            0 => self.default_replication(),
             given => usize::try_from(given).unwrap_or(usize::MAX),
         };
         if replication == 0 || replication > nodes {
@@ -181,7 +182,14 @@ impl ControllerState {
         if let Err(refusal) = self.admit_tiered("settings", &settings) {
             return Answer::invalid(refusal);
         }
+        let origin = match create.replication {
+            0 => FactorOrigin::Default,
+            _ => FactorOrigin::Chosen,
+        };
         let topic = self.place_topic(create, replication, settings);
+        if !topic.is_internal() {
+            self.set_factor_origin(topic.topic_id, origin);
+        }
         self.begin_epochs(&topic);
         self.topics
             .insert(topic.name.clone(), Arc::new(topic.clone()));
@@ -257,6 +265,7 @@ impl ControllerState {
         match self.topics.remove(name) {
             Some(topic) => {
                 self.forget_moves(&topic.partitions);
+                self.set_factor_origin(topic.topic_id, FactorOrigin::Unknown);
                 self.forget_restored(&topic);
                 self.forget_mirror(&topic);
                 self.end_epochs(&topic);

@@ -157,7 +157,7 @@ pub const KEPT_JOBS: &str = "kept-jobs";
 pub const FINAL_GROUP_DELETION: &str = "final-group-deletion";
 /// A topic names the hash that places its keys.
 pub const TOPIC_PARTITIONER: &str = "topic-partitioner";
-/// A topic records that it took the default replication factor.
+/// The controller records which topics took the default replication factor, and those grow with the cluster.
 pub const DEFAULT_REPLICATION: &str = "default-replication";
 /// The controller refuses a `min.insync.replicas` above a majority, and fewer replicas for a protected topic.
 pub const TOPIC_SAFEGUARDS: &str = "topic-safeguards";

@@ -15,24 +15,6 @@ fn the_commands_and_json_of_rpk_work() {
 }
 
 #[test]
-fn produce_warns_if_recent_keys_were_placed_by_another_hash() {
-    let live = Live::start(1);
-    let lines = String::from_iter((0..30).map(|key| format!("{key}:v\n")));
-    for hash in ["murmur2", "crc32", "xxh3"] {
-        live.ok(&format!("topic create {hash} -p 6"));
-        live.pipe(&format!("produce {hash} -K : --partitioner {hash}"), &lines);
-        let output = live.run(&format!("produce {hash} -K : -Z"), "7:\n");
-        let warns = stderr(&output).contains(&format!("use --partitioner {hash}"));
-        assert_eq!(
-            (status(&output), warns),
-            (0, hash != "xxh3"),
-            "{}",
-            stderr(&output)
-        );
-    }
-}
-
-#[test]
 fn a_terminal_gets_no_escape_code_and_a_pipe_gets_every_byte() {
     let live = Live::start(1);
     live.ok("topic create t");

@@ -288,7 +288,7 @@ fn trimmed_messages_fail_or_warn_until_the_queue_is_reset() {
 
 #[test]
 fn the_recipe_sends_dead_letters_back_to_their_own_partitions() {
-    let recipes = include_str!("../../../../docs/recipes.md");
+    let recipes = include_str!("../../../../docs/recipes.md").replace(" --context recipes", "");
     let redrive = &recipes[recipes
         .find("imprint consume payments-dead --queue")
         .unwrap()..];

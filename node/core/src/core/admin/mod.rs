@@ -20,6 +20,8 @@ mod trim;
 pub(crate) mod verification;
 mod verify;
 
+pub(super) use topics::to_wire;
+
 use super::{Base, control::Control, local::LocalNode, routing::Router};
 use crate::{compaction::Board, disk_space::RoomBoard, retention::RetentionState};
 use imprint_raft::seams::{Clock, Entropy};

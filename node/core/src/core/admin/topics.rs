@@ -177,20 +177,17 @@ impl Admin {
     }
 
     /// One topic.
-    pub async fn get_topic(
+    pub async fn find_topic(
         &self,
-        request: v1::GetTopicRequest,
+        request: &v1::GetTopicRequest,
         context: &CallContext,
-    ) -> Result<v1::GetTopicResponse, Failure> {
+    ) -> Result<Arc<TopicRecord>, Failure> {
         let mut topic = self.router.find_topic(&request.name, context).await?;
         if topic.topic_id < request.min_topic_id {
             Box::pin(self.router.catch_up_with_controller(context)).await?;
             topic = self.router.find_topic(&request.name, context).await?;
         }
-        Ok(v1::GetTopicResponse {
-            topic: Some(to_wire(&topic)),
-            ..Default::default()
-        })
+        Ok(topic)
     }
 
     /// Topics by name, a page at a time; the token of the next page is the last name given.
@@ -361,12 +358,13 @@ pub(super) fn invalid(refusal: settings::Refusal) -> Failure {
     Failure::invalid(&refusal.field, refusal.problem)
 }
 
-pub(super) fn to_wire(topic: &TopicRecord) -> v1::Topic {
+pub(in crate::core) fn to_wire(topic: &TopicRecord) -> v1::Topic {
     let partitions = all_partitions(&Arc::new(topic.clone()));
     v1::Topic {
         name: topic.name.clone(),
         topic_id: topic.topic_id,
         bytes: None,
+        partitioner: topic.partitioner().unwrap_or("auto").to_owned(),
         replication: topic.replication,
         settings: topic.settings.clone().into_iter().collect(),
         partitions: partitions

@@ -5,11 +5,12 @@ mod elsewhere;
 pub(super) mod expand;
 pub(super) mod guarded;
 mod isolation;
-mod key_hash;
+mod key_sample;
 pub(crate) mod locate;
 mod metadata;
 pub(super) mod multi;
 mod offsets;
+mod partitioner;
 pub(super) mod poll;
 pub(super) mod poll_stream;
 mod stored;
@@ -19,7 +20,7 @@ mod time_index;
 
 pub(crate) use elsewhere::at_offset;
 
-use super::{CoreParts, local::LocalNode, routing::Router, streams::StreamLimit};
+use super::{CoreParts, control::Control, local::LocalNode, routing::Router, streams::StreamLimit};
 use crate::permits::Budget;
 use std::sync::Arc;
 
@@ -27,6 +28,7 @@ use std::sync::Arc;
 pub(crate) struct Fetch {
     node: Arc<LocalNode>,
     router: Arc<Router>,
+    control: Arc<Control>,
     /// Bounds the bytes that are being read or sent to clients.
     pub(super) read_budget: Arc<Budget>,
     /// Bounds the read buffers that connections refer to without a copy.
@@ -34,13 +36,21 @@ pub(crate) struct Fetch {
     pub(super) times: time_index::TimeIndexes,
     streams: StreamLimit,
     freshness: metadata::Freshness,
+    key_checks: parking_lot::Mutex<partitioner::KeyChecks>,
 }
 
 impl Fetch {
-    pub(super) fn new(parts: &CoreParts, node: &Arc<LocalNode>, router: &Arc<Router>) -> Arc<Self> {
+    pub(super) fn new(
+        parts: &CoreParts,
+        node: &Arc<LocalNode>,
+        router: &Arc<Router>,
+        control: &Arc<Control>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             node: Arc::clone(node),
             router: Arc::clone(router),
+            control: Arc::clone(control),
+            key_checks: Default::default(),
             read_budget: Budget::shared(parts.limits.read_bytes),
             lent_budget: Budget::new(parts.limits.read_bytes / 4),
             times: Default::default(),

@@ -3,6 +3,7 @@
 
 mod activity;
 mod describe_node;
+mod keys;
 mod partitions;
 mod rights;
 mod streams;
@@ -82,22 +83,6 @@ impl Core {
         _: &CallContext,
     ) -> Result<v1::GetLimitsResponse, Failure> {
         Ok(self.get_limits())
-    }
-
-    pub(super) async fn visible_topic(
-        &self,
-        request: v1::GetTopicRequest,
-        context: &CallContext,
-    ) -> Result<v1::GetTopicResponse, Failure> {
-        let may = |right| self.may(context, right, Resource::Topic(&request.name));
-        let detects = request.detect_key_hash && (may(Right::Read) || may(Right::Write));
-        let mut response = self.admin.get_topic(request, context).await?;
-        if let Some(topic) = response.topic.as_ref().filter(|_| detects) {
-            let hash = Box::pin(self.fetch.key_hash(&topic.name, topic.partitions.len()));
-            response.key_hash = hash.await.to_owned();
-        }
-        self.hide_settings(&mut response.topic, context);
-        Ok(response)
     }
 
     pub(super) async fn visible_topics(

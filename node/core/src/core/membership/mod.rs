@@ -3,6 +3,7 @@
 //! Each request plans on the current state and applies its mutation to a copy first, so a dry run returns the same plan
 //! or refusal as a real one. `tasks::membership` carries out what the controller has recorded.
 
+mod growth;
 pub(crate) mod plan;
 pub mod reassign;
 mod space;
@@ -29,7 +30,7 @@ use crate::{
     failure::{Failure, Reason},
     request::context::CallContext,
     support::btree,
-    version::{FORMER_REPLICATION, MEMBERSHIP},
+    version::{DEFAULT_REPLICATION, FORMER_REPLICATION, MEMBERSHIP},
 };
 use bytes::Bytes;
 use imprint_proto::{
@@ -268,7 +269,9 @@ impl Membership {
         }
         let topic = partition_in(&state, &request.topic, 0)?.topic;
         let plan = |planner: &Planner<'_>| planner.replication(&topic, size);
-        let factor_of = state.former_replication(&topic).map(|_| topic.topic_id);
+        let is_recorded =
+            state.versions.is_on(DEFAULT_REPLICATION) || state.former_replication(&topic).is_some();
+        let factor_of = is_recorded.then_some(topic.topic_id);
         self.start(&state, &plan, factor_of, dry_run, context).await
     }
 

@@ -99,6 +99,22 @@ impl Planner<'_> {
         Ok(targets)
     }
 
+    /// New targets for the partitions of these topics that have fewer replicas than the default.
+    pub(super) fn growth(&self, topics: &[&TopicRecord]) -> Result<Targets, Failure> {
+        let (mut placer, mut targets) = (self.placer(), Targets::new());
+        let size = self.state.default_replication();
+        for topic in topics {
+            for partition in &topic.partitions {
+                let nodes = self.state.target_nodes(partition);
+                if nodes.len() < size {
+                    let nodes = self.refit(&mut placer, topic, nodes, size)?;
+                    targets.insert(partition.partition_id, nodes);
+                }
+            }
+        }
+        Ok(targets)
+    }
+
     /// New targets for the partitions that have a replica on a leaving `node`.
     pub(super) fn evacuation(&self, node: u64) -> Result<Targets, Failure> {
         let (mut placer, mut targets) = (self.placer(), Targets::new());

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     controller::{
-        ControllerState, DEFAULT_REPLICATION,
+        ControllerState,
         mirrors::{
             Halt, LinkRecord, LinkSpec, MirrorRecord, matches_any, refused,
             topics::{MirrorName, SyncMirror},
@@ -354,7 +354,7 @@ impl Mirrors {
 
     pub(super) fn replication_of(&self, spec: &LinkSpec) -> u64 {
         match spec.replication {
-            0 => DEFAULT_REPLICATION.min(self.node.controller().placeable_nodes().len()) as u64,
+            0 => self.node.controller().default_replication() as u64,
             given => given.into(),
         }
     }

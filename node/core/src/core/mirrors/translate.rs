@@ -3,8 +3,8 @@
 use crate::controller::{
     configs::{self, Definition, PREFIX},
     settings::{
-        self, COMPACTION, MAX_BATCH_BYTES, PROTECTED, RETENTION_IN_KAFKA_BYTES, RETENTION_MS, ROWS,
-        SEGMENT_BYTES, SEGMENT_MS, Settings, TRANSACTIONS, TopicSettings,
+        self, COMPACTION, MAX_BATCH_BYTES, PARTITIONER, PROTECTED, RETENTION_IN_KAFKA_BYTES,
+        RETENTION_MS, ROWS, SEGMENT_BYTES, SEGMENT_MS, Settings, TRANSACTIONS, TopicSettings,
     },
 };
 use imprint_mirror::Configs;
@@ -88,7 +88,13 @@ pub(super) fn translate(configs: &Configs, local: &LocalLimits<'_>) -> Translate
     out.settings
         .insert(TRANSACTIONS.name.to_owned(), true.to_string());
     settings::write_out_roll(&mut out.settings, local.segment_bytes);
+    // An Imprint topic without the setting is an older one, whose clients go on with xxh3.
+    let is_older =
+        matches!(configs, Configs::Imprint(_)) && !out.settings.contains_key(PARTITIONER.name);
     settings::write_out_initial(&mut out.settings, local.is_on);
+    if is_older || !(local.is_on)(crate::version::TOPIC_PARTITIONER) {
+        out.settings.remove(PARTITIONER.name);
+    }
     out
 }
 
@@ -220,7 +226,7 @@ mod tests {
         assert_eq!(
             settings,
             "cleanup_policy=compact,delete compaction=true compress_history=true compression=producer delete_retention_ms=5000 kafka.flush.messages=1 \
-             max_batch_bytes=4194304 retention_bytes=none retention_in_kafka_bytes=true retention_ms=604800000 segment_bytes=1048576 segment_ms=none transactions=true"
+             max_batch_bytes=4194304 partitioner=auto retention_bytes=none retention_in_kafka_bytes=true retention_ms=604800000 segment_bytes=1048576 segment_ms=none transactions=true"
         );
         let noted = Vec::from_iter(notes.iter().filter_map(|note| note.split('=').next()));
         assert_eq!(
@@ -234,6 +240,18 @@ mod tests {
             ]
         );
         assert!(tombstone_ms == Some(5000) && !notes.concat().contains('\u{1b}'));
+    }
+
+    #[test]
+    fn a_mirror_takes_its_sources_partitioner_once_its_cluster_knows_the_setting() {
+        let given = Configs::Imprint([("partitioner".to_owned(), "crc32".to_owned())].into());
+        assert_eq!(translate(&given, &LOCAL).settings["partitioner"], "crc32");
+        let older = LocalLimits {
+            is_on: &|feature| feature != crate::version::TOPIC_PARTITIONER,
+            ..LOCAL
+        };
+        let settings = translate(&given, &older).settings;
+        assert!(!settings.contains_key("partitioner"));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use crate::{
     request::context::CallContext,
 };
 use bytes::Bytes;
-use imprint_client::{KEY_HEADER, NewMessage, partition_for_key};
+use imprint_client::{KEY_HEADER, NewMessage};
 use imprint_proto::{
     batch::{
         BatchBuilder, BuildError, Message,
@@ -27,7 +27,7 @@ pub struct Draft<'a> {
 }
 
 impl Produce {
-    /// Appends messages given as text, as one batch.
+    /// Appends messages given as text, as one batch, to the partition that the request names.
     pub async fn send_text(
         &self,
         request: v1::SendTextRequest,
@@ -39,7 +39,7 @@ impl Produce {
             headers: &message.headers,
             tombstone: message.tombstone,
         }))?;
-        let partition = self.partition_of(&request, context).await?;
+        let partition = request.partition;
         let request = v1::SendRequest {
             topic: request.topic,
             partition,
@@ -49,34 +49,6 @@ impl Produce {
         let mut response = self.send(request, context).await?;
         response.partition = Some(partition);
         Ok(response)
-    }
-
-    /// The partition that the keys choose, or the requested one if there are none. Protobuf cannot tell 0 from unset.
-    async fn partition_of(
-        &self,
-        request: &v1::SendTextRequest,
-        context: &CallContext,
-    ) -> Result<u32, Failure> {
-        let has_no_key = |message: &v1::TextMessage| message.key.is_empty();
-        if request.exact_partition || request.messages.iter().all(has_no_key) {
-            return Ok(request.partition);
-        }
-        self.node.check_formed()?;
-        let topic = self.router.find_topic(&request.topic, context).await?;
-        let count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
-        let mut chosen = Some(request.partition).filter(|partition| *partition != 0);
-        let keys = request.messages.iter().map(|message| &message.key);
-        for key in keys.filter(|key| !key.is_empty()) {
-            let own = partition_for_key(key.as_bytes(), count);
-            let batch = *chosen.get_or_insert(own);
-            if own != batch {
-                let problem = format!(
-                    "key {key:?} belongs to partition {own}, but this call writes to partition {batch}; send it in a call of its own"
-                );
-                return Err(Failure::field(Reason::InvalidArgument, "messages", problem));
-            }
-        }
-        Ok(chosen.unwrap_or_default())
     }
 
     pub(in crate::core) fn build<'a>(

@@ -142,6 +142,8 @@ impl Queues {
             let source = source.ok_or_else(|| Failure::topic_not_found(&queue.topic))?;
             originals = self.originals(&source, &mut pending).await?;
         }
+        let target = self.partition_for_letters(target, &mut pending, &originals, context);
+        let target = Box::pin(target).await?;
         let limit = self
             .node
             .batch_sizes
@@ -213,7 +215,7 @@ pub(super) fn check_takes_dead_letters(topic: &TopicRecord) -> Result<(), Failur
     Ok(())
 }
 
-/// The dead letters of a partition stay in order.
+/// The dead letters of a partition stay in order, unless their keys place them.
 fn target_in(state: &ControllerState, topic: &str, queue: &Queue) -> Result<Found, Failure> {
     if topic == queue.topic {
         let message = format!(

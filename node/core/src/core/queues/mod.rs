@@ -22,6 +22,7 @@ mod dispatcher;
 pub(super) mod driver;
 mod exchange;
 mod giving_up;
+mod letter_keys;
 mod mirrored;
 pub(super) mod moved_keys;
 mod native;

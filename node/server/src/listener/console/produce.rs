@@ -19,7 +19,7 @@ pub(super) struct NewMessage {
     topic: String,
     /// Unless a hash of the key chooses it.
     partition: u32,
-    /// A name in `Partitioner::NAMED`.
+    /// A name in `Partitioner::NAMED`, or `topic` for the topic's partitioner.
     #[serde(default)]
     key_hash: Option<String>,
     key: String,
@@ -36,31 +36,18 @@ pub(super) struct NewMessage {
     dry_run: bool,
 }
 
-async fn get_topic(
-    core: &Core,
-    name: &str,
-    detect_key_hash: bool,
-    context: &CallContext,
-) -> Result<v1::GetTopicResponse, Failure> {
-    core.call(
-        v1::GetTopicRequest {
-            name: name.to_owned(),
-            detect_key_hash,
-            min_topic_id: 0,
-        },
-        context,
-    )
-    .await
-}
-
 /// The hash and the subjects that the form for a new message preselects.
 pub(super) async fn defaults(
     core: &Core,
     topic: Named,
     context: &CallContext,
 ) -> Result<Value, Failure> {
-    let mut found =
-        json!({ "key_hash": get_topic(core, &topic.name, true, context).await?.key_hash });
+    let request = v1::GetTopicRequest {
+        name: topic.name.clone(),
+        detect_key_hash: true,
+        ..Default::default()
+    };
+    let mut found = json!({ "key_hash": core.call(request, context).await?.key_hash });
     let context = &super::within(super::messages::READ_TIMEOUT, context);
     for part in Part::BOTH {
         let subject = format!("{}-{}", topic.name, part.name());
@@ -112,14 +99,23 @@ pub(super) async fn produce(
     };
     let partition = match &new.key_hash {
         Some(name) => {
-            let mut named = Partitioner::NAMED.iter();
-            let hash = named.find(|(known, _)| known == name);
-            let (_, hash) = hash.ok_or_else(|| Failure::invalid("key_hash", "is unknown"))?;
-            let topic = get_topic(core, &new.topic, false, context).await?.topic;
-            let count = topic.map_or(0, |topic| topic.partitions.len());
-            hash.partition(&key, count as u32)
+            let hash = Partitioner::named(name);
+            if hash.is_none() && name != "topic" {
+                return Err(Failure::invalid("key_hash", "is unknown"));
+            }
+            let request = v1::GetTopicRequest {
+                name: new.topic.clone(),
+                settle_partitioner: hash.is_none() && !new.dry_run,
+                ..Default::default()
+            };
+            let topic = core.call(request, context).await?.topic.unwrap_or_default();
+            let count = topic.partitions.len() as u32;
+            match hash.or(Partitioner::of(&topic)) {
+                Some(hash) => Some(hash.partition(&key, count)),
+                None => (count == 1).then_some(0),
+            }
         }
-        None => new.partition,
+        None => Some(new.partition),
     };
     let draft = Draft {
         key: &key,
@@ -131,6 +127,7 @@ pub(super) async fn produce(
     if new.dry_run {
         return Ok(json!({ "partition": partition, "offset": "" }));
     }
+    let partition = partition.ok_or_else(|| Failure::invalid("key_hash", "is not settled"))?;
     // The message itself must stay out of the log.
     let detail = format!(
         "Produce {{ topic: {:?}, bytes: {}, tombstone: {} }}",

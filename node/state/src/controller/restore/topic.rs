@@ -114,7 +114,7 @@ impl Mutation for BeginTopicRestore {
         let topic = state.create_for_restore(
             &self.name,
             self.partitions.len(),
-            self.replication.min(max_replication),
+            self.replication,
             self.settings,
         )?;
         let restore = Arc::make_mut(&mut state.sections.restore);

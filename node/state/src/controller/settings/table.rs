@@ -122,6 +122,13 @@ topic_settings! {
         feature: Some(version::COMPACTION_SETTINGS),
         kafka: Some("min.cleanable.dirty.ratio"),
     }
+    PARTITIONER, partitioner: Partitioning {
+        kind: Kind::Choice(Partitioning::VALUES),
+        default: "auto_xxh3",
+        meaning: "The hash by which Imprint's clients place keys. When one first needs it, auto becomes the hash that placed the stored keys, or else murmur2; auto_xxh3 prefers xxh3. Another hash moves the keys.",
+        feature: Some(version::TOPIC_PARTITIONER),
+        initial: Some("auto"),
+    }
     PROTECTED, protected: bool {
         kind: Kind::Boolean,
         default: "false",
@@ -206,6 +213,14 @@ impl Compression {
         }
     }
 }
+
+choices!(Partitioning {
+    AutoXxh3 = "auto_xxh3",
+    Auto = "auto",
+    Murmur2 = "murmur2",
+    Crc32 = "crc32",
+    Xxh3 = "xxh3",
+});
 
 choices!(TimestampType {
     CreateTime = "create_time",

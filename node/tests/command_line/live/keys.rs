@@ -1,0 +1,113 @@
+//! A topic's partitioner. `--partitioner crc32` stands for kcat, and `murmur2` for Kafka's Java client.
+
+use super::*;
+use imprint_client::Partitioner;
+
+fn lines(value: &str) -> String {
+    String::from_iter((0..60).map(|key| format!("key{key}:{value}\n")))
+}
+
+/// How many different pairs of key and partition a topic has.
+fn places(live: &Live, topic: &str) -> usize {
+    let mut places = live.sorted(&format!(r"consume {topic} -e -f %k@%p\n"));
+    places.dedup();
+    places.len()
+}
+
+fn partitioner(live: &Live, topic: &str) -> Value {
+    live.json(&format!("topic describe {topic}"))["settings"]["partitioner"].clone()
+}
+
+fn warnings(live: &Live) -> String {
+    live.json("cluster health")["warnings"].to_string()
+}
+
+#[test]
+fn tombstones_follow_the_stored_keys_whichever_hash_placed_them() {
+    let live = Live::start(1);
+    for (hash, _) in Partitioner::NAMED {
+        for start in ["auto", "auto_xxh3"] {
+            let topic = format!("{hash}-{start}");
+            let settings = format!("--set cleanup.policy=compact --set partitioner={start}");
+            live.ok(&format!("topic create {topic} -p 6 {settings}"));
+            let produce = format!("produce {topic} -K :");
+            live.pipe(&format!("{produce} --partitioner {hash}"), &lines("v"));
+            let output = live.run(&format!("{produce} -Z"), &lines(""));
+            assert!(status(&output) == 0 && !stderr(&output).contains("warning"));
+            assert_eq!(places(&live, &topic), 60, "{topic}");
+            assert_eq!(partitioner(&live, &topic), *hash);
+        }
+    }
+    assert_eq!(warnings(&live), "[]");
+}
+
+#[test]
+fn a_new_topic_takes_murmur2_and_health_names_keys_that_arrive_by_another() {
+    let live = Live::start(1);
+    live.ok("topic create java kcat older -p 6 --set cleanup.policy=compact");
+    live.ok("topic alter older --unset partitioner");
+    live.pipe("produce java -k keyless -p 0", "");
+    assert_eq!(partitioner(&live, "java"), "auto");
+    for (topic, hash) in [("java", "murmur2"), ("kcat", "crc32"), ("older", "xxh3")] {
+        live.pipe(&format!("produce {topic} -K :"), &lines("v"));
+        let delete = format!("produce {topic} -K : -Z --partitioner {hash}");
+        live.pipe(&delete, &lines(""));
+    }
+    assert_eq!((places(&live, "java"), places(&live, "older")), (60, 60));
+    let said = warnings(&live);
+    let named = "topic kcat (murmur2 and crc32): keys arrive by two partitioners";
+    assert!(said.contains(named), "{said}");
+    live.ok("topic delete kcat -y");
+    assert_eq!(warnings(&live), "[]");
+}
+
+#[test]
+fn a_compacted_topic_whose_keys_fit_no_hash_takes_a_key_only_if_told_how() {
+    let live = Live::start(1);
+    live.ok("topic create t -p 3 --set cleanup.policy=compact");
+    live.pipe("produce t -K : -p 2", &lines("v"));
+    for flags in ["", " --transactional-id x"] {
+        let refused = live.run(&format!("produce t -K : -Z{flags}"), &lines(""));
+        let said = stderr(&refused);
+        assert_ne!(status(&refused), 0, "{said}");
+        assert!(said.contains("no known hash placed the keys"), "{said}");
+    }
+    assert_eq!(live.sorted(r"consume t -e -f %k\n").len(), 60);
+    live.pipe("produce t -K : -Z --partitioner murmur2", "key1:\n");
+    live.ok("topic alter t --set partitioner=crc32");
+    live.pipe("produce t -K : -Z", "key1:\n");
+}
+
+#[test]
+fn a_running_producer_follows_the_keys_that_came_before_its_first() {
+    let live = Live::start(1);
+    live.ok("topic create t -p 6");
+    let _runtime = live.runtime.enter();
+    let client = imprint_client::Client::connect(&[&live.server], Default::default()).unwrap();
+    let producer = client.producer("t", Default::default());
+    let producer = live.runtime.block_on(producer).unwrap();
+    live.pipe("produce t -K : --partitioner crc32", &lines("v"));
+    live.runtime.block_on(async {
+        for key in (0..60).map(|key| format!("key{key}")) {
+            let tombstone = imprint_client::NewMessage::tombstone(key.as_bytes());
+            drop(producer.send(tombstone).await.unwrap());
+        }
+        producer.close().await.unwrap();
+    });
+    assert_eq!(places(&live, "t"), 60);
+}
+
+#[test]
+fn the_dead_letters_of_queues_and_groups_go_where_their_topic_has_their_keys() {
+    let live = Live::start(1);
+    live.ok("topic create t");
+    live.ok("topic create dead -p 6");
+    live.pipe("produce dead -K : --partitioner crc32", &lines("v"));
+    let jobs = String::from_iter((0..8).map(|key| format!("key{key}:broken\n")));
+    live.pipe("produce t -K :", &jobs);
+    live.ok("group configure q --dead-letter dead");
+    live.shell("imprint consume t --queue q -e --exec 'exit 65'");
+    live.ok("consume t -g g -e --max-deliveries 1 --dead-letter dead --exec false");
+    live.ok("consume dead -n 76");
+    assert_eq!(places(&live, "dead"), 60);
+}

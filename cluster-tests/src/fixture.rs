@@ -258,7 +258,8 @@ pub async fn check_features(cluster: &Cluster, contents: Contents) {
     }
     if contents >= Contents::Version5 {
         safeguards::check(cluster).await;
-        assert_eq!(schemas::check(cluster), 5);
+        // No id is used again. From logical version 9, ids skip ahead after the fixture's link.
+        assert!(matches!(schemas::check(cluster), 5 | 1_000_005..));
         compressed::check(cluster).await;
         tiered::check_failed_move(cluster).await;
         tiered::check_claims(cluster).await;

@@ -186,6 +186,7 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<mirrors::offsets::SourceGroupChange>(),
         Kind::of::<mirrors::offsets::NoteSourceGroups>(),
         Kind::of::<mirrors::offsets::HoldCheckpoint>(),
+        Kind::of::<mirrors::links::ExcludeTopics>(),
         Kind::of::<consumer_groups::mirrored::FollowGroup>(),
         Kind::of::<imprint_node_core::core::mirrors::Progress>(),
         Kind::of::<imprint_node_core::core::mirrors::LinkNotes>(),

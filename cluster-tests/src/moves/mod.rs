@@ -212,6 +212,7 @@ impl<'a, S: Sites> Move<'a, S> {
     async fn promote(&mut self) -> Checked<Told> {
         let mut request = v1::PromoteMirrorsRequest {
             mirrors: self.selection(),
+            keep_groups: self.unfollowed.iter().cloned().collect(),
             ..Default::default()
         };
         let deadline = Instant::now() + PATIENCE;
@@ -324,4 +325,10 @@ impl<'a, S: Sites> Move<'a, S> {
             )),
         }
     }
+}
+
+/// For the `ignore` of a failover whose operator accepts every loss that it names.
+pub fn all_failover_findings() -> Vec<String> {
+    let codes = imprint_node_state::support::findings::Code::ignorable(v1::SwitchStep::Failover);
+    codes.into_iter().map(str::to_owned).collect()
 }

@@ -93,6 +93,10 @@ pub async fn run(seed: u64, pair: &impl Pair) -> Checked {
     if is_planned {
         retry(async || main.access().delete_bindings(vec![denial.clone()]).await).await?;
     }
+    if is_planned && is_unfollowed {
+        run.check_promotion_stops().await?;
+        run.link.follow_again(GROUP).await?;
+    }
     let writes = run.allowed(Side::Source, write).await?;
     let (told, position) = match is_planned {
         true => (run.promote(&writes).await?, 20),
@@ -101,14 +105,11 @@ pub async fn run(seed: u64, pair: &impl Pair) -> Checked {
             if is_denied { 10 } else { 20 },
         ),
     };
-    match is_unfollowed {
-        true => told.names(&[GROUP])?,
-        false => equal(
-            "the group",
-            run.group(&standby).position().await?,
-            Some(position),
-        )?,
+    if is_unfollowed && !is_planned {
+        told.names(&[GROUP, "puts it back"])?;
     }
+    let here = run.group(&standby).position().await?;
+    equal("the group", here, Some(position))?;
     let reads = run.allowed(Side::Source, poll).await?;
     equal(
         "who may read after the switch",
@@ -345,6 +346,17 @@ impl Run<'_> {
         Ok(is_left)
     }
 
+    async fn check_promotion_stops(&self) -> Checked {
+        until("the promotion stops for the drilled group", async || {
+            let said = self.link.try_promote("site.*").await.err();
+            let is_stopped = said
+                .as_ref()
+                .is_some_and(|said| said.contains("--keep-group"));
+            require(is_stopped, || format!("{said:?}"))
+        })
+        .await
+    }
+
     async fn promote(&self, writes: &Allowed) -> Checked<Told> {
         let told = self.link.promote("site.*").await?;
         for topic in TOPICS {
@@ -386,8 +398,10 @@ impl Run<'_> {
         self.wait_round().await?;
         self.wait_followed(&TOPICS[..if is_denied { 1 } else { 2 }])
             .await?;
-        if !is_denied && !is_unfollowed {
-            self.group(self.link.client).wait_at(20).await?;
+        match (is_denied, is_unfollowed) {
+            (true, _) => {}
+            (false, false) => self.group(self.link.client).wait_at(20).await?,
+            (false, true) => self.link.wait_named("would repeat").await?,
         }
         for (is_due, word) in [(is_denied, SECRET), (is_fenced, "acl unbind")] {
             let is_named = async || self.link.fail_over(true).await?.names(&[word]);

@@ -148,6 +148,10 @@ impl Link<'_> {
             mirrors: self.select(&self.named("*")),
             force: true,
             dry_run,
+            ignore: super::all_failover_findings(),
+            // A dry run also names the groups that would stop it.
+            report_refusal: true,
+            ..Default::default()
         };
         let mirrors = self.client.mirrors();
         let reply = retry(async || mirrors.fail_over(request.clone()).await).await?;

@@ -344,6 +344,7 @@ async fn a_mistake_at_the_source_deletes_nothing_and_a_backup_restores_an_ordina
 
     let backup = standby.dir().join("backup").display().to_string();
     ok(&standby, &format!("backup {backup}"));
+    ok(&standby, "mirror update main --exclude kept");
     ok(
         &standby,
         &format!("restore {backup} --topic gone --as kept"),

@@ -341,8 +341,8 @@ async fn upgrade_while_mirroring(released: PathBuf, version: u32) {
             "node {id}"
         );
     }
-    // The fixture took four ids, and each of the four routes one.
-    assert_eq!(schemas::check(&cluster), 9);
+    // The fixture took four ids, and each of the four routes one. From logical version 9, ids skip ahead after a link.
+    assert!(matches!(schemas::check(&cluster), 9 | 1_000_009..));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

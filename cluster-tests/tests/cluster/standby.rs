@@ -1,5 +1,6 @@
 //! A link that follows schemas, users, rights and queue settings.
 
+mod defaults;
 mod denials;
 mod fail_back;
 mod key_order;

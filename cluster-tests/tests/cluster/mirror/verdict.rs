@@ -225,7 +225,13 @@ async fn a_pattern_moves_the_groups_that_can_move_and_names_the_others() {
     for reader in readers {
         ok(&main, &format!("consume jobs {reader} -n 12"));
     }
-    ok(&standby, "mirror promote jobs");
+    says(
+        &standby,
+        "mirror promote jobs",
+        1,
+        "would repeat 12 offset(s)",
+    );
+    ok(&standby, "mirror promote jobs --keep-group app-*");
     let left = readers.map(|reader| {
         ok(&standby, &format!("consume jobs {reader} -e"))
             .lines()

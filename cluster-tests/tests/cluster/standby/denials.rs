@@ -109,7 +109,8 @@ async fn a_denied_topic_holds_up_only_itself_and_the_group_offsets() {
         "1 subject(s)",
         "secret/0 is 1 record(s)",
     ] {
-        says(&standby, "mirror failover --link main --dry-run", 0, text);
+        let dry_run = "mirror failover --link main --dry-run --ignore offsets-wait,hidden-topics";
+        says(&standby, dry_run, 0, text);
     }
     let backup = format!(
         "backup {} {}",
@@ -218,7 +219,7 @@ async fn what_the_source_hides_is_not_taken_for_deleted() {
     says(
         &standby,
         "mirror failover --link main --dry-run",
-        0,
+        1,
         "group \"private\" has older offsets",
     );
     ok(&main, "group seek late orders --to start --yes");

@@ -87,7 +87,10 @@ async fn key_order_comes_with_a_position_even_without_the_setting() {
     ordered::write(&main).await;
     let (store, _) = back_up(&main, "store");
     let standby = one_node(&[QUICK]).await;
-    ok(&standby, &create(&main, &format!("--topics {NAME}")));
+    ok(
+        &standby,
+        &create(&main, &format!("--topics {NAME} --follow none")),
+    );
     wait_state(&standby, &[NAME], "mirroring").await;
     ordered::check(&standby).await;
     for command in ["describe", "configure"] {
@@ -105,7 +108,8 @@ async fn key_order_comes_with_a_position_even_without_the_setting() {
     wait_says(&standby, "mirror status", "would repeat 1 offset(s)").await;
     main.kill_all();
     ok(&standby, &format!("mirror follow-group {NAME} --yes"));
-    ok(&standby, &format!("mirror failover {NAME} --yes"));
+    let failover = format!("mirror failover {NAME} --yes --ignore queue-settings");
+    ok(&standby, &failover);
     let member = Member::new(&standby, NAME, "next");
     assert_eq!(member.receive(2).await, [(1, 1), (2, 1)]);
     assert_eq!(member.poll(5).await, []);
@@ -131,7 +135,7 @@ async fn version_6_refuses_only_the_ordered_queue_until_it_is_upgraded() {
     says(
         &old,
         &format!("mirror failover {NAME} --dry-run"),
-        0,
+        1,
         finding,
     );
     let forced = format!("mirror move-group {NAME} --ignore queue-settings");

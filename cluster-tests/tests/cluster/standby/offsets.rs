@@ -75,7 +75,8 @@ async fn standby_with_inputs(main: &Cluster) -> Cluster {
 async fn check_while_out_is_in_trouble(main: &Cluster, standby: &Cluster, drilled_from: u64) {
     let waits = r#"group offsets wait for topic "out""#;
     wait_says(standby, "mirror status", waits).await;
-    says(standby, "mirror failover read --dry-run", 0, waits);
+    let stops = "[failover refuses without --ignore offsets-wait]";
+    says(standby, "mirror failover read --dry-run", 1, stops);
     ok(standby, "consume drilled -g drill -n 1");
     all_ok(
         main,
@@ -241,15 +242,14 @@ async fn groups_of_a_drill_are_named_and_followed_again_also_without_the_source(
     let expected = [
         r#"group "app-ahead": would skip 3 offset(s)"#,
         r#"group "app-behind": would repeat 3 offset(s)"#,
-        r#"group "app-first": may repeat or skip records"#,
-        r#"group "app-last": may repeat or skip records"#,
+        r#"group "app-last": would skip 1 offset(s)"#,
         r#"queue "app-queue": would repeat 3 offset(s)"#,
         r#"group "returned": would repeat 4 offset(s)"#,
+        r#"group "app-first": may repeat or skip records"#,
     ];
     assert_eq!(named("mirror status"), expected);
-    let way_on = "repeat its `move-group`. If the source is gone";
-    says(&standby, "mirror status", 0, way_on);
-    assert_eq!(named("mirror failover t --dry-run"), expected);
+    let refusal = "a failover cannot put it back (it was moved here)";
+    says(&standby, "mirror failover t --yes", 1, refusal);
 
     says(&standby, "mirror follow-group app-own --yes", 1, "no group");
     says(
@@ -263,15 +263,14 @@ async fn groups_of_a_drill_are_named_and_followed_again_also_without_the_source(
         sorted(&listed.replace("would follow ", "")),
         "app-ahead app-behind app-last app-queue"
     );
-    let all = "mirror follow-group app-* returned --yes --timeout 2s";
-    let waits = r#""app-last" gets the source's positions with the next group offsets; `imprint mirror status` names all that still wait. If the source is gone"#;
-    says(&standby, all, 4, waits);
+    ok(&standby, "mirror follow-group app-* returned --yes");
     ok(&standby, "mirror follow-group app-moved --yes");
-    assert_eq!(named("mirror failover t --yes"), expected[2..4]);
+    assert_eq!(named("mirror failover t --yes"), expected[5..]);
     for (reader, next) in [
         ("-g app-ahead", "6"),
         ("-g app-behind", "6"),
         ("--queue app-queue", "6"),
+        ("-g app-last", "6"),
         ("-g returned", "6"),
         ("-g app-moved", "2"),
         ("-g app-own", "1"),

@@ -111,7 +111,7 @@ async fn a_restored_topic_brings_its_queues_settings_within_the_callers_rights()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_move_and_a_promotion_bring_queue_settings_and_a_failover_warns() {
+async fn a_move_and_a_promotion_bring_queue_settings_and_a_failover_stops_without_them() {
     let _pair = Cluster::lock_pair();
     let dead = "--dead-letter dead";
     let main = with_queues(
@@ -125,7 +125,7 @@ async fn a_move_and_a_promotion_bring_queue_settings_and_a_failover_warns() {
     )
     .await;
     let standby = one_node(&[QUICK]).await;
-    ok(&standby, &create(&main, "--topics jobs"));
+    ok(&standby, &create(&main, "--topics jobs --follow none"));
     wait_state(&standby, &["jobs"], "mirroring").await;
     let warning =
         r#"after a failover, queue "late" would lack imprint.share.backoff.ms="7000,9000""#;
@@ -133,7 +133,7 @@ async fn a_move_and_a_promotion_bring_queue_settings_and_a_failover_warns() {
     says(
         &standby,
         "mirror failover --link main --dry-run",
-        0,
+        1,
         warning,
     );
 
@@ -197,7 +197,9 @@ async fn a_standby_follows_a_queues_waits_without_its_dead_letter_topic() {
     let lack = r#"queue "full" would lack its dead letters"#;
     wait_says(&standby, "mirror status", lack).await;
     says(&standby, "mirror promote --link main", 1, lack);
-    says(&standby, "mirror failover --link main --yes", 0, lack);
+    let failover = "mirror failover --link main --yes";
+    says(&standby, failover, 1, lack);
+    says(&standby, &format!("{failover} {IGNORE}"), 0, lack);
     assert_eq!(
         settings(&standby, "full"),
         settings(&main, "other").replace("other", "full")

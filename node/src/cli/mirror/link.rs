@@ -95,15 +95,19 @@ pub struct UpdateArgs {
     /// Most bytes per second that each node fetches; 0 is unlimited
     #[arg(long, value_name = "SIZE", value_parser = units::bytes)]
     rate: Option<u64>,
+    /// Do not copy topics of these names, so that this cluster may have its own; * stands for any text. `mirror add` with the same pattern ends that
+    #[arg(long, value_name = "PATTERN,...", value_delimiter = ',')]
+    exclude: Vec<String>,
     #[command(flatten)]
     follow: FollowArgs,
 }
 
 impl UpdateArgs {
     pub fn into_request(self) -> Result<v1::UpdateLinkRequest, CliError> {
+        let exclude_topics = trimmed(self.exclude);
         match (self.source.into_wire(), self.rate, self.follow.into_wire()?) {
-            (None, None, None) => Err(CliError::Usage(
-                "give --rate, --follow, --kafka, --imprint or --source".to_owned(),
+            (None, None, None) if exclude_topics.is_empty() => Err(CliError::Usage(
+                "give --rate, --follow, --exclude, --kafka, --imprint or --source".to_owned(),
             )),
             (source, bytes_per_second, following) => Ok(v1::UpdateLinkRequest {
                 name: self.name,
@@ -111,6 +115,7 @@ impl UpdateArgs {
                 source,
                 bytes_per_second,
                 following,
+                exclude_topics,
             }),
         }
     }

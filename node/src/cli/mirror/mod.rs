@@ -39,7 +39,7 @@ pub enum MirrorCommand {
         #[arg(required = true, value_name = "PATTERN", value_delimiter = ',')]
         topics: Vec<String>,
     },
-    /// Change a link's rate, what it follows, or the address of its source
+    /// Change a link's rate, what it follows or excludes, or the address of its source
     Update(link::UpdateArgs),
     /// Compare mirrors with their source, record by record; exit status 5 if they differ
     Verify {
@@ -84,6 +84,9 @@ pub enum MirrorCommand {
     Delete {
         /// Link
         name: String,
+        /// Also after a failover, although a fail-back can then no longer find the records that were not copied
+        #[arg(long)]
+        abandon_lag: bool,
     },
     /// Copy the source's rights and users, through a file that you can review
     #[command(subcommand)]
@@ -206,9 +209,12 @@ pub async fn run(context: &Context, command: MirrorCommand) -> Result<(), CliErr
                 "no setting waits",
             )
         }
-        MirrorCommand::Delete { name } => {
+        MirrorCommand::Delete { name, abandon_lag } => {
             client
-                .delete_link(v1::DeleteLinkRequest { name: name.clone() })
+                .delete_link(v1::DeleteLinkRequest {
+                    name: name.clone(),
+                    abandon_lag,
+                })
                 .await?;
             output::document(context.format, &json!({ "deleted": name }), || {
                 format!("deleted link {name}\n")

@@ -134,9 +134,12 @@ fn describe_for(link: &v1::Link, step: Option<v1::SwitchStep>) -> String {
         .into_iter()
         .filter(|(topic, _)| !topic.starts_with("__"));
     let skipped = skipped.map(|(topic, why)| format!("{topic} is skipped: {why}"));
+    let excluded = (!link.excluded_topics.is_empty())
+        .then(|| format!("excludes {}", link.excluded_topics.join(", ")));
     lines([title])
         + &mirrors
         + &following(link).unwrap_or_default()
+        + &lines(excluded)
         + &lines(notes.flatten().chain(skipped))
         + &findings(link, step)
         + &problems(link)

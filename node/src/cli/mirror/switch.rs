@@ -34,7 +34,10 @@ pub struct PromoteArgs {
     /// Go on although the source has aborted a transaction that a promotion has waited for
     #[arg(long)]
     accept_aborted: bool,
-    /// Go on in spite of a finding. `hidden-records`: the source may hold records that it does not show, which then stay behind. `queue-settings`: some of a queue's settings cannot come
+    /// A group that keeps its own positions here, although they differ from the source's; * stands for any text
+    #[arg(long, value_name = "GROUP")]
+    keep_group: Vec<String>,
+    /// Go on in spite of a finding; `imprint explain FINDING` says what that loses
     #[arg(long, value_name = "FINDING", value_delimiter = ',', value_parser = verdict::ignorable(SwitchStep::Promote))]
     ignore: Vec<String>,
     /// Show what stands in the way or would stay behind, without comparing records or changing anything
@@ -57,7 +60,11 @@ impl PromoteArgs {
             abandon_group: vec!["*".to_owned()],
             abandon_topic: Vec::new(),
             accept_aborted: true,
-            ignore: Vec::new(),
+            keep_group: Vec::new(),
+            // The next step brings the schemas, and the backup has all topics.
+            ignore: [Code::Schemas, Code::HiddenTopics]
+                .map(|code| code.name().to_owned())
+                .into(),
             dry_run: false,
             delete_link: false,
             is_fail_back: true,
@@ -72,6 +79,12 @@ pub struct FailoverArgs {
     /// Also if a mirror of the link is copying, halted, suspect, or behind the copied group offsets
     #[arg(long)]
     force: bool,
+    /// A group that keeps its own positions here, in place of getting the source's back; * stands for any text
+    #[arg(long, value_name = "GROUP")]
+    keep_group: Vec<String>,
+    /// Go on in spite of a finding; `imprint explain FINDING` says what that loses
+    #[arg(long, value_name = "FINDING", value_delimiter = ',', value_parser = verdict::ignorable(SwitchStep::Failover))]
+    ignore: Vec<String>,
     /// Show what would be lost without changing anything
     #[arg(long)]
     dry_run: bool,
@@ -214,6 +227,7 @@ pub async fn promote(context: &Context, args: PromoteArgs) -> Result<(), CliErro
         abandon_groups: args.abandon_group,
         abandon_topics: args.abandon_topic,
         accept_aborted: args.accept_aborted,
+        keep_groups: args.keep_group,
         ignore: args.ignore,
     };
     if args.dry_run {
@@ -229,9 +243,9 @@ pub async fn promote(context: &Context, args: PromoteArgs) -> Result<(), CliErro
     };
     drop(waiting);
     if let Some(verdict) = promoted.verdict.as_mut().filter(|_| args.is_fail_back) {
-        verdict
-            .findings
-            .retain(|one| one.code != Code::NotFollowed.name());
+        verdict.findings.retain(|one| {
+            ![Code::NotFollowed.name(), Code::Schemas.name()].contains(&one.code.as_str())
+        });
     }
     let (verification, kept) = (
         promoted.verification.unwrap_or_default(),
@@ -257,7 +271,10 @@ pub async fn promote(context: &Context, args: PromoteArgs) -> Result<(), CliErro
     })?;
     check_equal(&verification)?;
     if let Some(name) = args.mirrors.link.filter(|_| args.delete_link) {
-        let request = v1::DeleteLinkRequest { name: name.clone() };
+        let request = v1::DeleteLinkRequest {
+            name: name.clone(),
+            abandon_lag: false,
+        };
         context.client.mirrors().delete_link(request).await?;
         output::say(&format!("deleted link {name}"));
     }
@@ -266,31 +283,28 @@ pub async fn promote(context: &Context, args: PromoteArgs) -> Result<(), CliErro
 
 pub async fn fail_over(context: &Context, args: FailoverArgs) -> Result<(), CliError> {
     args.mirrors.check_given()?;
-    let ask = async |force, dry_run| {
-        let request = v1::FailOverMirrorsRequest {
-            mirrors: args.mirrors.to_wire(),
-            force,
-            dry_run,
-        };
-        context
-            .client
-            .mirrors()
-            .fail_over(request)
-            .await
-            .map(|response| response.link.unwrap_or_default())
+    let request = |dry_run, report_refusal| v1::FailOverMirrorsRequest {
+        mirrors: args.mirrors.to_wire(),
+        force: args.force,
+        dry_run,
+        keep_groups: args.keep_group.clone(),
+        ignore: args.ignore.clone(),
+        report_refusal,
     };
-    let (mut link, refusal) = match ask(args.force, true).await {
+    let ask = async |request| {
+        let response = context.client.mirrors().fail_over(request).await;
+        response.map(|response| response.link.unwrap_or_default())
+    };
+    let (mut link, refusal) = match ask(request(true, false)).await {
         // A dry run lists everything, and then fails as the failover would.
-        Err(error) if args.dry_run && !args.force && error.reason() == Some("MIRROR_REFUSED") => {
-            let mut link = ask(true, true).await?;
-            let findings = link
-                .verdict
-                .iter_mut()
-                .flat_map(|verdict| &mut verdict.findings);
-            findings
-                .flat_map(|one| &mut one.stops)
-                .for_each(|stop| stop.is_overridden = false);
-            (link, Some(error))
+        Err(error)
+            if args.dry_run
+                && matches!(
+                    error.reason(),
+                    Some("MIRROR_REFUSED" | "CONFIRMATION_REQUIRED")
+                ) =>
+        {
+            (ask(request(true, true)).await?, Some(error))
         }
         answer => (answer?, None),
     };
@@ -307,14 +321,15 @@ pub async fn fail_over(context: &Context, args: FailoverArgs) -> Result<(), CliE
             ),
             args.yes,
         )?;
-        link = ask(args.force, false).await?;
+        link = ask(request(false, false)).await?;
     }
     output::document(
         context.format,
         &json!({ "promoted": !args.dry_run, "link": link_view::value(&link) }),
         || {
+            let with_flags = format!("with {}, would promote", missing_flags(&link));
             let verb = match (&refusal, args.dry_run) {
-                (Some(_), _) => "with --force, would promote",
+                (Some(_), _) => &with_flags,
                 (None, true) => "would promote",
                 (None, false) => "promoted",
             };
@@ -328,6 +343,13 @@ pub async fn fail_over(context: &Context, args: FailoverArgs) -> Result<(), CliE
     )?;
     let refusal = refusal.filter(|_| !only_brings_back_topics(&link));
     refusal.map_or(Ok(()), |error| Err(error.into()))
+}
+
+/// The flags without which a failover refuses.
+fn missing_flags(link: &v1::Link) -> String {
+    let findings = link.verdict.iter().flat_map(|verdict| &verdict.findings);
+    let stops = findings.filter_map(|one| link_view::stop_of(one, SwitchStep::Failover));
+    output::joined(btree::set(stops.map(|stop| stop.flag.clone())), " ")
 }
 
 /// Whether a failover needs `--force` only for topics that the source has deleted, which is no fault of the standby.

@@ -72,7 +72,7 @@ pub fn show_preview(
     })?;
     refusal.map_or(Ok(()), |one| {
         Err(CliError::refused(
-            "MIRROR_REFUSED",
+            link_view::refusal_of(one, step).name(),
             &sentence(one, Some(step)),
         ))
     })

@@ -71,6 +71,7 @@ pub(super) const MUTATIONS: &[Handler] = &[
     Handler::of::<super::mirrors::settings::AcceptSettings>(),
     Handler::of::<super::mirrors::offsets::NoteSourceGroups>(),
     Handler::of::<super::mirrors::offsets::HoldCheckpoint>(),
+    Handler::of::<super::mirrors::links::ExcludeTopics>(),
     // 200 to 219: the schema registry.
     Handler::of::<super::CreateSchemasTopic>(),
     // 220 to 239: standbys.

@@ -38,7 +38,7 @@ envelope! {
 envelope! {
     /// As `imprint.v1.LinkFollowing`.
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub struct FollowSpec: version 0, compat 0 {
+    pub struct FollowSpec: version 1, compat 0 {
         schemas: bool,
         users: bool,
         queues: bool,
@@ -46,6 +46,10 @@ envelope! {
         names: Vec<String>,
         /// The stored principal whose rights each change needs. `None`: the program that embeds the node.
         owner: Option<String>,
+        /// Nobody chose this, so it has no owner and reaches only what the link's topics need. `schemas` is set once they need one.
+        /// False before logical version 9.
+        #[since(1)]
+        is_default: bool = false,
     }
 }
 
@@ -78,13 +82,27 @@ envelope! {
 }
 
 impl FollowSpec {
+    pub fn by_default(schemas: bool) -> Self {
+        Self {
+            schemas,
+            queues: true,
+            is_default: true,
+            ..Self::default()
+        }
+    }
+
+    /// Whether a record is copied only once its schema is here.
+    pub fn guards_schemas(&self) -> bool {
+        self.schemas || self.is_default
+    }
+
     pub fn is_empty(&self) -> bool {
         !(self.schemas || self.users || self.queues)
     }
 
     pub fn to_wire(&self) -> v1::LinkFollowing {
         v1::LinkFollowing {
-            schemas: self.schemas,
+            schemas: self.guards_schemas(),
             users: self.users,
             queues: self.queues,
             all_resources: self.all_resources,
@@ -112,10 +130,14 @@ impl Following {
     #[doc(hidden)]
     pub const QUEUE_SETTINGS: &str = "queue settings";
 
+    /// An entry of [`Self::not_followed`].
+    #[doc(hidden)]
+    pub const USERS: &str = "users and rights";
+
     pub fn not_followed(&self) -> Vec<String> {
         let parts = [
-            (self.spec.schemas, "schemas"),
-            (self.spec.users, "users and rights"),
+            (self.spec.guards_schemas(), "schemas"),
+            (self.spec.users, Self::USERS),
             (self.spec.queues, Self::QUEUE_SETTINGS),
         ];
         let off = parts.into_iter().filter(|(is_on, _)| !is_on);
@@ -140,15 +162,21 @@ impl ControllerState {
         let Some(link) = mirrors.links.get(name).filter(|_| !self.has_switched(name)) else {
             return Vec::new();
         };
-        let is_from_kafka = !link.spec.source.kafka.is_empty()
-            || mirrors
-                .of_link(name)
-                .any(|(_, mirror)| mirror.is_from_kafka());
         match self.following(link.first_producer_id) {
             Some(following) => following.not_followed(),
-            None if is_from_kafka => Vec::new(),
+            None if mirrors.is_from_kafka(name) => Vec::new(),
             None => Following::default().not_followed(),
         }
+    }
+
+    /// Whether a link has neither been told what to follow, nor got the default, as one from before logical version 9.
+    #[doc(hidden)]
+    pub fn follows_nothing_unasked(&self, name: &str) -> bool {
+        let (mirrors, records) = (&self.sections.mirrors, &self.sections.standby.links);
+        let link = mirrors.links.get(name);
+        link.is_some_and(|link| !records.contains_key(&link.first_producer_id))
+            && !mirrors.is_from_kafka(name)
+            && !self.has_switched(name)
     }
 
     /// Whether the record's link has switched or was deleted.
@@ -242,6 +270,9 @@ impl Mutation for SetFollowing {
         self.check(state)?;
         let link_id = state.sections.mirrors.link(&self.link)?.first_producer_id;
         let links = &mut Arc::make_mut(&mut state.sections.standby).links;
+        if self.spec.is_default && links.get(&link_id).is_some_and(|one| !one.spec.is_default) {
+            return Err(outdated());
+        }
         let following = links.entry(link_id).or_default();
         if following.spec != self.spec {
             (following.synced_us, following.omissions, following.problems) = Default::default();

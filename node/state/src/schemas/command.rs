@@ -114,7 +114,7 @@ envelope! {
         revision: u64,
         subject: String,
         schema: StoredSchema,
-        /// The cluster's forced recoveries so far.
+        /// The cluster's forced recoveries so far. From logical version 9, its first link counts as one.
         recoveries: u32,
         /// A random number, for a gap in the ids.
         spread: u32,

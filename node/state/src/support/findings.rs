@@ -2,6 +2,7 @@
 //!
 //! The codes are promised in JSON. `docs/findings.md` and `imprint explain` are made from this table.
 
+use crate::failure::Subreason;
 use imprint_proto::v1::SwitchStep as Step;
 
 /// The flag that lets a step go on in spite of a finding.
@@ -12,6 +13,7 @@ pub enum Flag {
     AbandonTopic,
     AcceptAborted,
     Force,
+    KeepGroup,
     Overwrite,
     /// `--ignore` with the finding's code.
     Ignore,
@@ -26,6 +28,7 @@ impl Flag {
             Self::AbandonTopic => "--abandon-topic".to_owned(),
             Self::AcceptAborted => "--accept-aborted".to_owned(),
             Self::Force => "--force".to_owned(),
+            Self::KeepGroup => "--keep-group".to_owned(),
             Self::Overwrite => "--overwrite".to_owned(),
             Self::Ignore => format!("--ignore {}", code.name()),
         }
@@ -89,15 +92,15 @@ codes! {
         "A mirror has stopped copying. No flag moves a group if the source's topic is gone or was created again.";
     HiddenOffsets = "hidden-offsets", [MoveGroup: Ignore],
         "The link's user may not describe a topic at the source, so a group's offsets in it are unknown.";
-    HiddenRecords = "hidden-records", [Promote: Ignore],
+    HiddenRecords = "hidden-records", [Promote: Ignore, Failover: Ignore],
         "The source holds records above its high watermark, or does not tell where its log ends.";
-    HiddenTopics = "hidden-topics", [],
+    HiddenTopics = "hidden-topics", [Promote: Ignore, Failover: Ignore],
         "An ACL at the source hides topics from the link's user.";
-    KeyOrder = "key-order", [MoveGroup: None, Promote: AbandonGroup],
+    KeyOrder = "key-order", [MoveGroup: None, Promote: AbandonGroup, Failover: Ignore],
         "A queue has key order, which needs logical version 7 here.";
     Lag = "lag", [Promote: None],
         "Records are on their way from the source. A failover loses them.";
-    LeftOut = "left-out", [MoveGroup: None, Promote: AbandonGroup],
+    LeftOut = "left-out", [MoveGroup: None, Promote: AbandonGroup, Failover: Ignore],
         "A group has yet to read records that the link leaves out.";
     Link = "link", [],
         "The link's periodic work is held up.";
@@ -105,34 +108,38 @@ codes! {
         "A group still has members at the source.";
     MembersHere = "members-here", [MoveGroup: None],
         "A group has members here, or may have.";
-    NoMirrorYet = "no-mirror-yet", [Promote: AbandonTopic],
+    NoMirrorYet = "no-mirror-yet", [Promote: AbandonTopic, Failover: Ignore],
         "A matching topic is new at the source, and has no mirror yet.";
-    NotCopied = "not-copied", [Promote: AbandonTopic],
+    NotCopied = "not-copied", [Promote: AbandonTopic, Failover: Ignore],
         "The link skips a matching topic.";
-    NotFollowed = "not-followed", [],
-        "Schemas, users or queue settings of an Imprint source are not followed, so a switch does not bring them.";
+    NotFollowed = "not-followed", [Failover: Ignore],
+        "Schemas, users or queue settings of an Imprint source are not followed, so a switch does not bring them. It stops a failover if the records or queues may need them, and nobody chose that.";
     NotReached = "not-reached", [MoveGroup: None],
         "A mirror lacks records that the group has read at the source.";
     OffsetsAhead = "offsets-ahead", [Failover: Force],
         "The copied group offsets may be ahead of a mirror's records.";
-    OffsetsUnknown = "offsets-unknown", [MoveGroup: None, Promote: AbandonGroup],
+    OffsetsUnknown = "offsets-unknown", [MoveGroup: None, Promote: AbandonGroup, Failover: Ignore],
         "A group's offsets at the source cannot be read, or are not final.";
-    OffsetsWait = "offsets-wait", [],
+    OffsetsWait = "offsets-wait", [Failover: Ignore],
         "The copying of group offsets waits for a topic that may hold their output.";
     OpenTransaction = "open-transaction", [Promote: None],
         "A transaction is open at the source.";
-    OutdatedRights = "outdated-rights", [],
-        "The last complete sync is old, so users may have rights here that the source has taken away.";
+    OutdatedRights = "outdated-rights", [Failover: Ignore],
+        "The last complete sync is old, so users may have rights here that the source has taken away. It stops a failover if the syncs failed while the source still answered.";
     OwnPosition = "own-position", [],
         "A group has its own position in a mirror. Copying that topic again takes it back to the source's.";
-    PendingPolicy = "pending-policy", [Promote: None],
+    PendingPolicy = "pending-policy", [Promote: None, Failover: Ignore],
         "The source has changed a topic's cleanup policy, and that waits for `imprint mirror accept`.";
     PendingSetting = "pending-setting", [],
         "The source has made a change that could delete records, and that waits for `imprint mirror accept`.";
-    QueueSettings = "queue-settings", [MoveGroup: Ignore, Promote: Ignore],
+    PutBack = "put-back", [],
+        "A group was used here, as in a drill, and the failover gives it the source's positions back.";
+    QueueSettings = "queue-settings", [MoveGroup: Ignore, Promote: Ignore, Failover: Ignore],
         "Some of a queue's settings would be missing here.";
     RefusedTrim = "refused-trim", [],
         "A protected mirror keeps records that its source has trimmed.";
+    Schemas = "schemas", [Promote: Ignore, Failover: Ignore],
+        "The source has schemas that the mirrors may use, and that the link does not bring. Such records cannot be decoded here, or decode wrongly.";
     Sealed = "sealed", [],
         "A promotion or failover has begun to seal a mirror, and has not finished.";
     SourceUnseen = "source-unseen", [MoveGroup: None, Promote: None],
@@ -145,8 +152,8 @@ codes! {
         "A topic is protected at the source, but not here.";
     Unwritable = "unwritable", [],
         "Only administrators may write a topic here.";
-    UsedHere = "used-here", [],
-        "A group was moved or used here, so its offsets are no longer followed.";
+    UsedHere = "used-here", [Promote: KeepGroup, Failover: KeepGroup],
+        "A group was moved or used here, so its offsets are no longer followed. It stops a switch after which the group would skip or repeat records.";
 }
 
 impl Code {
@@ -159,6 +166,17 @@ impl Code {
     pub fn flag(self, step: Step) -> Option<Flag> {
         let stop = self.stops().iter().find(|(stopped, _)| *stopped == step);
         stop.map(|(_, flag)| *flag)
+    }
+
+    /// The reason with which such a finding refuses a step. A released refusal keeps the reason that it had.
+    pub fn refusal(self, step: Step) -> Subreason {
+        match (self, step, self.flag(step)) {
+            (_, Step::Failover, Some(Flag::Ignore))
+            | (Self::HiddenTopics | Self::Schemas | Self::UsedHere, ..) => {
+                Subreason::ConfirmationRequired
+            }
+            _ => Subreason::MirrorRefused,
+        }
     }
 
     /// The values of a step's `--ignore`.

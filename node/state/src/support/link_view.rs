@@ -1,5 +1,7 @@
 //! A link as the command line and the console show it.
 
+use super::findings::Code;
+use crate::failure::Subreason;
 use imprint_proto::v1::{self, link_source::Kind};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -26,6 +28,11 @@ pub fn sentence(finding: &v1::SwitchFinding, step: Option<v1::SwitchStep>) -> St
         }
         Some(stop) => format!("{sentence}; {} ignores that", stop.flag),
     }
+}
+
+/// The reason with which a finding refuses a step.
+pub fn refusal_of(finding: &v1::SwitchFinding, step: v1::SwitchStep) -> Subreason {
+    Code::named(&finding.code).map_or(Subreason::MirrorRefused, |code| code.refusal(step))
 }
 
 /// `SWITCH_STEP_MOVE_GROUP` becomes `move-group`.
@@ -119,6 +126,7 @@ pub fn value(link: &v1::Link) -> Value {
         "source": source(link),
         "source_cluster_id": link.source_cluster_id,
         "topics": link.topics,
+        "excluded_topics": link.excluded_topics,
         "follow_trims": link.follow_trims,
         "bytes_per_second": link.bytes_per_second,
         "checkpoint_age_ms": link.checkpoint_age_ms,

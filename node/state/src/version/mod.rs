@@ -161,7 +161,7 @@ pub const TOPIC_PARTITIONER: &str = "topic-partitioner";
 pub const DEFAULT_REPLICATION: &str = "default-replication";
 /// The controller refuses a `min.insync.replicas` above a majority, and fewer replicas for a protected topic.
 pub const TOPIC_SAFEGUARDS: &str = "topic-safeguards";
-/// A link follows what its data needs, and a failover puts back the groups that read on here.
+/// A link follows what its data needs, keeps the names that it would copy, and remembers which groups were moved.
 pub const LINK_DEFAULTS: &str = "link-defaults";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
@@ -488,7 +488,7 @@ pub const FEATURES: &[Feature] = &[
         name: LINK_DEFAULTS,
         since: 9,
         always: true,
-        about: "links follow what their data needs unless told not to",
+        about: "links follow what their data needs unless told not to, and can exclude topics",
     },
 ];
 

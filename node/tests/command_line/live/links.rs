@@ -1,5 +1,8 @@
 //! `imprint mirror`, between two clusters of one node.
 
+mod defaults;
+mod drills;
+
 use super::*;
 use imprint_corpus::eventually;
 
@@ -7,7 +10,7 @@ use imprint_corpus::eventually;
 struct Sites {
     source: Live,
     here: Live,
-    _files: TempDir,
+    files: TempDir,
 }
 
 impl Sites {
@@ -31,7 +34,7 @@ impl Sites {
         Sites {
             source,
             here,
-            _files: files,
+            files,
         }
     }
 
@@ -46,6 +49,23 @@ impl Sites {
             "all are copied",
             !self.here.ok("mirror status").contains("copying")
         );
+    }
+
+    /// Waits for group offsets that were read at the source after this call.
+    fn until_checkpoint(&self) {
+        let called = std::time::Instant::now();
+        eventually!(blocking, "a later checkpoint is stored", {
+            let waited = called.elapsed().as_millis();
+            let age = self.here.json("mirror status")[0]["checkpoint_age_ms"].as_u64();
+            age.is_some_and(|age| u128::from(age) < waited)
+        });
+    }
+
+    /// The link can no longer reach its source, as if that were lost.
+    fn cut_off(&self) {
+        let lost = self.files.path().join("lost.toml");
+        std::fs::rename(self.files.path().join("main.toml"), lost).unwrap();
+        self.until_says("mirror status", "the source was last seen");
     }
 
     fn until_says(&self, line: &str, text: &str) {
@@ -123,43 +143,56 @@ fn the_status_names_only_what_its_user_may_list() {
 }
 
 #[test]
-fn a_topic_that_takes_a_name_from_a_link_is_warned_of() {
+fn a_topic_takes_a_name_from_a_link_only_once_that_is_excluded() {
     let sites = Sites::start();
+    let Sites {
+        source,
+        here,
+        files,
+    } = &sites;
+    here.ok("topic create new0");
+    let backup = files.path().join("backup");
+    here.ok(&format!("backup {}", backup.display()));
     sites.link("a,new*");
-    let (here, warning) = (&sites.here, "link \"main\" would copy a topic named");
-    assert_reports(&here.run("topic create new1", ""), 0, warning);
-    assert_reports(
-        &here.run("topic apply -", r#"[{"name": "new2"}]"#),
-        0,
-        warning,
-    );
+    let restore = format!("restore {} --topic new0 --as new3", backup.display());
+    for (line, input, name) in [
+        ("topic create new1", "", "new1"),
+        ("topic apply -", r#"[{"name": "new2"}]"#, "new2"),
+        (&restore, "", "new3"),
+    ] {
+        let way_on = format!("imprint mirror update main --exclude {name}");
+        assert_reports(&here.run(line, input), 1, &way_on);
+        let described = here.run(&format!("topic describe {name}"), "");
+        assert_reports(&described, 3, "TOPIC_NOT_FOUND");
+    }
     assert_eq!(stderr(&here.run("topic create own", "")), "");
-    sites.source.ok("topic create new1 own");
+    assert_reports(
+        &here.run("mirror update main --exclude *", ""),
+        1,
+        "is a mirror",
+    );
+    here.ok("mirror update main --exclude new1");
+    assert_eq!(stderr(&here.run("topic create new1", "")), "");
+
+    source.ok("topic create new0 new1 new2");
+    sites.until_says("cluster health", "link \"main\" does not copy 1 topic(s)");
     sites.until_says(
-        "cluster health",
-        "warning: link \"main\" does not copy 1 topic(s)",
+        "mirror status",
+        "failover refuses without --ignore not-copied",
     );
     here.ok("topic delete new1 -y");
-    eventually!(
-        blocking,
-        "it is copied",
-        here.json("mirror status")[0]["mirrors"][1]["topic"] == "new1"
-    );
-}
-
-#[test]
-fn a_moved_group_that_begins_a_further_topic_at_the_source_is_named() {
-    let sites = Sites::start();
-    let Sites { source, here, .. } = &sites;
-    source.pipe("produce a", "1\n");
-    source.pipe("produce b", "1\n2\n3\n");
-    source.ok("consume a -g billing -e");
-    sites.link("a,b");
-    here.ok("mirror move-group billing");
-    here.ok("group seek billing b --to start -y");
-    assert!(!here.ok("mirror status").contains("billing"));
-    source.ok("group seek billing b --to end -y");
-    sites.until_says("mirror status", "would repeat 3 offset(s)");
+    sites.until_says("mirror status", "new1 is skipped: it is excluded");
+    here.ok("mirror add main new1");
+    eventually!(blocking, "both are copied", {
+        let mirrors = &here.json("mirror status")[0]["mirrors"];
+        (1..3).all(|at| mirrors[at]["state"] == "mirroring")
+    });
+    let failover = "mirror failover --link main --yes";
+    assert_reports(&here.run(failover, ""), 1, "CONFIRMATION_REQUIRED");
+    here.ok(&format!("{failover} --ignore not-copied"));
+    here.ok("topic create new4");
+    assert_reports(&here.run("mirror delete main", ""), 1, "--abandon-lag");
+    here.ok("mirror delete main --abandon-lag");
 }
 
 #[test]

@@ -26,9 +26,10 @@ impl Admin {
         context: &CallContext,
     ) -> Result<Arc<TopicRecord>, Failure> {
         let create = self.create_command(request, context).await?;
-        if dry_run {
+        if dry_run || !self.node.controller().sections.mirrors.links.is_empty() {
             Box::pin(self.router.catch_up_with_controller(context)).await?;
         }
+        self.node.check_name_is_free(&create.name, context)?;
         let count = create.partitions;
         if !self.node.controller().topics.contains_key(&create.name) {
             let replicas = assignments

@@ -247,6 +247,9 @@ impl Backups<'_> {
         self.router.catch_up_with_controller(context).await?;
         let mut trial = self.node.controller().as_ref().clone();
         let mut reply = begin.clone().apply(&mut trial)?;
+        for topic in &begin.topics {
+            self.node.check_name_is_free(&topic.name, context)?;
+        }
         if is_wide {
             let replicas = trial.replica_count(self.node.node_id()) as u64;
             crate::file_limit::check_replicas(replicas)

@@ -43,6 +43,7 @@ impl Backups<'_> {
             Box::pin(self.control.need_feature(feature, context)).await?;
         }
         self.router.catch_up_with_controller(context).await?;
+        self.node.check_name_is_free(&begin.name, context)?;
         let names = (request.original_name.as_str(), begin.name.as_str());
         let planned =
             Box::pin(self.plan_queue_settings(&request.group_configs, names, context)).await?;

@@ -8,17 +8,17 @@ use crate::{
     controller::{
         mirrors::{
             LinkRecord, LinkSpec, SourceRecord,
-            links::{CreateLink, DeleteLink, UpdateLink},
+            links::{CreateLink, DeleteLink, ExcludeTopics, UpdateLink},
             refused,
             settings::AcceptSettings,
             topics::ResumeMirrors,
         },
         settings,
     },
-    failure::Failure,
+    failure::{Failure, Subreason},
     request::context::CallContext,
     tiering::NO_BUCKET,
-    version::MIRROR_SAFEGUARDS,
+    version::{LINK_DEFAULTS, MIRROR_SAFEGUARDS},
 };
 use futures_util::future::OptionFuture;
 use imprint_proto::v1;
@@ -113,9 +113,13 @@ impl Mirrors {
             )));
         }
         link.spec.cluster_id = survey.cluster_id.clone();
-        let following = self
-            .plan_following((&name, &link.spec), request.following, context)
-            .await?;
+        let following = match request.following {
+            None => Box::pin(self.plan_default(&client, (&name, &link.spec), context)).await?,
+            chosen => {
+                self.plan_following((&name, &link.spec), chosen, context)
+                    .await?
+            }
+        };
         let Range { start, end } = SKIPPED_PRODUCER_IDS;
         let create = CreateLink {
             name: name.clone(),
@@ -175,6 +179,14 @@ impl Mirrors {
         let following = self
             .plan_following((&request.name, &spec), request.following, context)
             .await?;
+        if !request.exclude_topics.is_empty() {
+            self.control.need_feature(LINK_DEFAULTS, context).await?;
+            let exclude = ExcludeTopics {
+                link: request.name.clone(),
+                patterns: request.exclude_topics,
+            };
+            self.control.mutate(exclude, context).await?;
+        }
         let update = UpdateLink {
             name: request.name.clone(),
             add_topics: request.add_topics.clone(),
@@ -194,11 +206,14 @@ impl Mirrors {
         request: v1::DeleteLinkRequest,
         context: &CallContext,
     ) -> Result<v1::DeleteLinkResponse, Failure> {
-        self.fresh_state(context)
-            .await?
-            .sections
-            .mirrors
-            .link(&request.name)?;
+        let state = self.fresh_state(context).await?;
+        let (name, mirrors) = (&request.name, &state.sections.mirrors);
+        if mirrors.link(name)?.has_failed_over && state.has_switched(name) && !request.abandon_lag {
+            return Err(Subreason::ConfirmationRequired.failure(format!(
+                "link {name:?} was failed over, and alone knows where the records begin that only its source has; \
+                 `imprint mirror fail-back save` saves those and deletes the link, and --abandon-lag gives them up"
+            )));
+        }
         self.control
             .mutate(DeleteLink { name: request.name }, context)
             .await

@@ -139,11 +139,32 @@ impl Mirrors {
                 &Vec::from_iter(offsets.into_iter().map(capped)),
             ));
         }
-        self.commit_copies(&group.name, chunks, mode).await?;
+        // Such a group is followed in each partition in which it has no position of its own.
+        let has_safeguards =
+            mode.has_safeguards && (mode.is_move || !self.runs_on_both_sides(&group.name, ends));
+        self.commit_copies(
+            &group.name,
+            chunks,
+            StoreMode {
+                has_safeguards,
+                ..mode
+            },
+        )
+        .await?;
         match mode.is_move {
             true => Box::pin(self.note_move(group, ends)).await,
             false => Ok(()),
         }
+    }
+
+    /// Whether a group was moved here from the source of `ends`, and has read on there.
+    fn runs_on_both_sides(&self, group: &str, ends: &EndOffsets) -> bool {
+        let state = self.node.controller();
+        let record = ends.values().next().and_then(|(name, _)| {
+            let link = &name.find(&state).ok()?.link;
+            state.sections.mirrors.links.get(link)?.groups.get(group)
+        });
+        record.is_some_and(|one| one.was_moved)
     }
 
     async fn delete_copies(

@@ -7,8 +7,9 @@ use super::{
     Mirrors, StoreMode,
     checkpoint::EndOffsets,
     contains_topic,
-    groups::{CopiedGroup, GroupPositions},
+    groups::{CopiedGroup, GroupPositions, LocalGroups},
     micros, node_context, select_of_one_link,
+    verdict::unpromoted,
 };
 use crate::{
     access::{Resource, Right},
@@ -89,6 +90,21 @@ fn as_noted(
     (group, ends)
 }
 
+/// The rights that it takes to replace a group's positions.
+fn needs_of<'a>(
+    mirrors: &'a [MirrorName],
+    (name, record): (&'a str, &SourceGroupRecord),
+    own: &'a GroupPositions,
+) -> Vec<(Right, Resource<'a>)> {
+    let there = mirrors
+        .iter()
+        .filter(|one| record.topics.contains_key(&one.topic_id));
+    let topics = there.map(|one| &one.name).chain(own.topics());
+    let mut needs = vec![(Right::Read, Resource::Group(name))];
+    needs.extend(topics.map(|topic| (Right::Read, Resource::Topic(topic))));
+    needs
+}
+
 impl Mirrors {
     pub async fn follow_groups(
         &self,
@@ -128,12 +144,7 @@ impl Mirrors {
                 && (!record.is_moved && !record.may_be_moved || patterns.contains(name))
         });
         for (name, record) in &named {
-            let there = mirrors
-                .iter()
-                .filter(|one| record.topics.contains_key(&one.topic_id));
-            let topics = there.map(|one| &one.name).chain(unfollowed[*name].topics());
-            let mut needs = vec![(Right::Read, Resource::Group(name))];
-            needs.extend(topics.map(|topic| (Right::Read, Resource::Topic(topic))));
+            let needs = needs_of(&mirrors, (name, record), &unfollowed[*name]);
             access.check(context, &needs)?;
         }
         let checks = named.iter().map(|(name, _)| self.check_no_members(name));
@@ -146,24 +157,8 @@ impl Mirrors {
             ..Default::default()
         };
         if !request.dry_run && !named.is_empty() {
-            let stale = Box::pin(self.copies(&mirrors, self.mode(false))).await?;
-            let mut steps = Vec::new();
-            for (name, record) in named {
-                let group = UsedGroup {
-                    name,
-                    record,
-                    own: &unfollowed[name],
-                    is_stale: stale.contains_key(name),
-                };
-                steps.push(self.follow_group(&state, (&link, &mirrors), group));
-            }
-            ask_each(steps)
-                .await
-                .into_iter()
-                .collect::<Result<(), _>>()?;
-            let unfollowed = self.unfollowed(&node_context()).await?;
-            let mut groups = response.groups.iter();
-            if let Some(name) = groups.find(|name| unfollowed.contains_key(*name)) {
+            let followed = self.follow_all(&state, (&link, &mirrors), &named, &unfollowed);
+            if let Some(name) = followed.await? {
                 self.check_copies_offsets(link_record, name)?;
                 response.waiting_for = format!(
                     "group {name:?} gets the source's positions with the next group offsets; `imprint mirror status` names all that still wait. {WITHOUT_SOURCE}"
@@ -173,6 +168,79 @@ impl Mirrors {
         }
         response.done = response.waiting_for.is_empty();
         Ok(response)
+    }
+
+    /// Returns the first of the groups that is not followed yet.
+    async fn follow_all<'a>(
+        &self,
+        state: &ControllerState,
+        (link, mirrors): (&str, &[MirrorName]),
+        groups: &[(&'a String, &SourceGroupRecord)],
+        unfollowed: &LocalGroups,
+    ) -> Result<Option<&'a String>, Failure> {
+        let stale = Box::pin(self.copies(mirrors, self.mode(false))).await?;
+        let mut steps = Vec::new();
+        for &(name, record) in groups {
+            let group = UsedGroup {
+                name,
+                record,
+                own: &unfollowed[name],
+                is_stale: stale.contains_key(name),
+            };
+            steps.push(self.follow_group(state, (link, mirrors), group));
+        }
+        ask_each(steps)
+            .await
+            .into_iter()
+            .collect::<Result<(), _>>()?;
+        let unfollowed = self.unfollowed(&node_context()).await?;
+        let mut names = groups.iter().map(|(name, _)| *name);
+        Ok(names.find(|name| unfollowed.contains_key(*name)))
+    }
+
+    /// Why the caller's failover cannot put a group back now, as far as only a call can tell.
+    pub(super) async fn why_not_put_back(
+        &self,
+        mirrors: &[MirrorName],
+        group: (&str, &SourceGroupRecord),
+        own: &GroupPositions,
+        caller: &CallContext,
+    ) -> Option<String> {
+        let may = |right, resource| self.node.access.may(caller, right, resource);
+        let mut needs = needs_of(mirrors, group, own).into_iter();
+        if !needs.all(|(right, resource)| may(right, resource) && may(Right::Describe, resource)) {
+            return Some("you may not read the group, or one of its topics".to_owned());
+        }
+        Some(self.check_no_members(group.0).await.err()?.message)
+    }
+
+    /// Gives groups the source's positions as the link has noted them.
+    pub(super) async fn put_back(
+        &self,
+        state: &ControllerState,
+        link: &str,
+        groups: &[&str],
+    ) -> Result<(), Failure> {
+        if groups.is_empty() {
+            return Ok(());
+        }
+        let (noted, mirrors) = (
+            &state.sections.mirrors.link(link)?.groups,
+            unpromoted(state, link),
+        );
+        let unfollowed = self.unfollowed(&node_context()).await?;
+        let used = groups.iter().filter(|name| unfollowed.contains_key(**name));
+        let used = Vec::from_iter(used.filter_map(|name| noted.get_key_value(*name)));
+        match self
+            .follow_all(state, (link, &mirrors), &used, &unfollowed)
+            .await?
+        {
+            None => Ok(()),
+            Some(name) => Err(Failure::new(
+                Reason::NotReady,
+                format!("group {name:?} was used here again while it was put back"),
+            )),
+        }
     }
 
     /// The commands check this again. Checking all groups first keeps a refusal from coming after changes.
@@ -235,12 +303,13 @@ impl Mirrors {
             let is_mirror = |topic: &str| contains_topic(mirrors, topic);
             self.queues.follow(name, &is_mirror, context).await?;
         }
-        if record.is_moved || record.may_be_moved {
+        if record.is_moved || record.may_be_moved || record.was_moved {
             let change = SourceGroupChange {
                 group: name.to_owned(),
                 record: SourceGroupRecord {
                     is_moved: false,
                     may_be_moved: false,
+                    was_moved: false,
                     ..record.clone()
                 },
                 knows_move: true,

@@ -2,8 +2,12 @@
 
 use super::{Mirrors, StoreMode, contains_topic, node_context, sync::with_deadline};
 use crate::{
-    controller::mirrors::topics::MirrorName, failure::Failure, queues::Queue,
-    request::context::CallContext, support::btree, version::SOURCE_GROUPS,
+    controller::{ControllerState, mirrors::topics::MirrorName},
+    failure::Failure,
+    queues::Queue,
+    request::context::CallContext,
+    support::btree,
+    version::SOURCE_GROUPS,
 };
 use imprint_mirror::{GroupOffset, GroupQuery, SourceGroup};
 use imprint_proto::{envelope, v1};
@@ -43,6 +47,14 @@ impl GroupPositions {
 
     pub fn topics(&self) -> impl Iterator<Item = &String> {
         self.offsets.keys().chain(self.queues.keys())
+    }
+
+    /// Whether all positions are in a link's mirrors that are not promoted.
+    pub fn is_within(&self, state: &ControllerState, link: &str) -> bool {
+        self.topics().all(|topic| {
+            let mirror = state.sections.mirrors.topics.get(topic);
+            mirror.is_some_and(|one| one.link == link && !one.is_promoted())
+        })
     }
 
     /// Each position's topic, partition and next offset.

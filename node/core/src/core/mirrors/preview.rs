@@ -82,6 +82,7 @@ impl Mirrors {
                     .map(|one| state.sections.mirrors.topics[&one.name].settings_digest),
             );
             found.extend(self.source_changes((&asked, &digests), None, &look));
+            found.extend(Box::pin(self.schema_finding(&link, &mirrors)).await);
             Ok::<_, Failure>((Some(look), groups, found))
         };
         let (look, groups, found) = match Box::pin(read).await {

@@ -1,7 +1,8 @@
 //! Keeps a link's list of its source's groups.
 //!
 //! A group that is used here keeps its own positions. The list tells whether that is meant, as after a move or for a group that only this
-//! cluster has. For the others it has the source's positions, so that they can be named and followed again once the source is gone.
+//! cluster has. For the others it has the source's positions, so that a failover can put them back. A drill may begin at any time, also once
+//! the source is gone, so it has those of the followed groups too.
 
 use super::{
     Mirrors,
@@ -18,13 +19,17 @@ use crate::{
         },
     },
     failure::{Failure, Subreason},
+    queues::{Phase, Queue},
     support::btree,
-    version::SOURCE_GROUPS,
+    version::{LINK_DEFAULTS, SOURCE_GROUPS},
 };
-use imprint_mirror::SourceGroup;
+use imprint_mirror::{GroupOffset, SourceGroup};
+use imprint_proto::envelope;
 use std::collections::BTreeMap;
 
 const MAX_COMMAND_BYTES: usize = 1 << 20;
+/// Limit across all links on the positions of followed groups, which may change at every checkpoint.
+const MAX_FOLLOWED_BYTES: usize = 1 << 20;
 
 /// What a checkpoint has read.
 pub(super) struct GroupsRead<'a> {
@@ -50,6 +55,13 @@ fn record_of(group: &SourceGroup, ends: &EndOffsets) -> SourceGroupRecord {
     record
 }
 
+/// Whether a queue that starts at this position would deliver the same jobs as the source's.
+fn is_complete(position: &GroupOffset) -> bool {
+    let is_open = |phase| matches!(phase, Phase::Available | Phase::Held | Phase::Waiting);
+    envelope::decode_checked::<Queue>(position.queue.clone())
+        .is_ok_and(|queue| queue.ranges().all(|(_, span)| is_open(span.phase)))
+}
+
 impl GroupsRead<'_> {
     /// `link` is from before the groups were read on either side.
     pub fn changes(
@@ -64,23 +76,34 @@ impl GroupsRead<'_> {
             .filter(|(topic, mirror)| !mirror.is_promoted() && !self.ends.contains_key(*topic));
         let unread = btree::set(unread.map(|(_, mirror)| mirror.topic_id));
         let none = SourceGroupRecord::default();
+        let has_defaults = state.versions.is_on(LINK_DEFAULTS);
+        let mut room = MAX_FOLLOWED_BYTES / state.sections.mirrors.links.len().max(1);
         let change = |CopiedGroup { group, .. }: &CopiedGroup| {
             let before = link.groups.get(&group.name).unwrap_or(&none);
             let mut record = record_of(group, self.ends);
+            record.is_complete =
+                has_defaults && record.is_queue && group.offsets.iter().all(is_complete);
             for (id, positions) in before.topics.iter().filter(|(id, _)| unread.contains(id)) {
                 record.topics.insert(*id, positions.clone());
                 record.is_queue = before.is_queue;
+                record.is_complete &= before.is_complete;
             }
             match self.unfollowed.get(&group.name) {
                 Some(own)
                     if self.has_read_on(before, &record)
-                        || self.has_begun_topic(state, own, (before, &record)) => {}
+                        || self.has_begun_topic(state, own, (before, &record)) =>
+                {
+                    record.was_moved = has_defaults && (before.is_moved || before.was_moved);
+                }
                 Some(_) => {
-                    record.is_moved = before.is_moved;
+                    (record.is_moved, record.was_moved) = (before.is_moved, before.was_moved);
                     record.may_be_moved = before.may_be_moved
                         || before.topics.is_empty() && !record.topics.is_empty();
                 }
-                None => record.topics.values_mut().for_each(BTreeMap::clear),
+                None => match room.checked_sub(record.bytes(&group.name)) {
+                    Some(left) => room = left,
+                    None => record.topics.values_mut().for_each(BTreeMap::clear),
+                },
             }
             (group.problem.is_none() && record != *before).then(|| SourceGroupChange {
                 group: group.name.clone(),
@@ -91,8 +114,8 @@ impl GroupsRead<'_> {
         self.groups.iter().filter_map(change).collect()
     }
 
-    /// Whether the group has made its first commit in a further topic at the source, beyond its `own` position here. The offsets in
-    /// a mirror that is still copying may be from before its move.
+    /// Whether the group has made its first commit in a further topic at the source, beyond its `own` position here. A mirror that
+    /// is still copying brings the positions that the group lacks.
     fn has_begun_topic(
         &self,
         state: &ControllerState,
@@ -101,8 +124,12 @@ impl GroupsRead<'_> {
     ) -> bool {
         let mut further = self.ends.values().filter_map(|(name, _)| {
             let positions = now.topics.get(&name.topic_id)?;
-            let is_further =
-                !before.topics.contains_key(&name.topic_id) && !name.find(state).ok()?.is_copying;
+            // A checkpoint that waits notes a topic without its positions.
+            let noted = before.topics.get(&name.topic_id);
+            let is_further = noted
+                .is_none_or(|known| known.is_empty() && (before.is_moved || before.was_moved))
+                && (!name.find(state).ok()?.is_copying
+                    || own.topics().any(|one| *one == name.name));
             is_further.then_some((name, positions))
         });
         !before.topics.is_empty()

@@ -133,6 +133,7 @@ impl Mirrors {
             source: Some(link.spec.source.to_wire()),
             source_cluster_id: link.spec.cluster_id.clone(),
             topics: link.spec.topics.clone(),
+            excluded_topics: link.excluded.clone(),
             follow_trims: link.spec.follow_trims.clone(),
             bytes_per_second: link.spec.bytes_per_second,
             checkpoint_age_ms: (link.checkpoint_us > 0)

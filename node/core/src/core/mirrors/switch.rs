@@ -9,7 +9,7 @@ use super::{
     groups::{CopiedGroup, Purpose},
     names, select, select_of_one_link,
     sync::OffsetRanges,
-    verdict::{Ask, Case, Look, Verdict},
+    verdict::{Ask, Case, Code, Look, Verdict},
     verify::{Goal, Request},
 };
 use crate::{
@@ -322,11 +322,12 @@ impl Mirrors {
         let look = self
             .look(case.link, case.mirrors, &CallContext::node(caller.left()))
             .await?;
-        let found = self.source_changes(
+        let mut found = self.source_changes(
             (case.mirrors, &verified.settings_digests),
             Some(ends),
             &look,
         );
+        found.extend(Box::pin(self.schema_finding(case.link, case.mirrors)).await);
         let case = Case {
             source: look.facts(groups),
             found: &found,
@@ -341,12 +342,17 @@ impl Mirrors {
         request: v1::FailOverMirrorsRequest,
         context: &CallContext,
     ) -> Result<v1::FailOverMirrorsResponse, Failure> {
+        Ask::Failover(&request).check()?;
         let state = self.fresh_state(context).await?;
         let (name, mirrors) = select_of_one_link(&state, request.mirrors.as_ref())?;
         let report = self.gather_reports(context).await;
         let case = Case::new(Ask::Failover(&request), &state, (&name, &mirrors), &report);
         let verdict = Box::pin(self.verdict(case, context)).await;
-        verdict.ruling()?;
+        if !(request.dry_run && request.report_refusal)
+            && let Some(waiting_for) = verdict.ruling()?
+        {
+            return Err(Failure::new(Reason::NotReady, waiting_for));
+        }
         let selected = names(&select(&state, request.mirrors.as_ref())?);
         let mut link = self.describe_link(
             &state,
@@ -357,6 +363,10 @@ impl Mirrors {
         link.mirrors
             .retain(|mirror| selected.contains(&mirror.topic));
         if !request.dry_run && !mirrors.is_empty() {
+            let findings = verdict.findings().iter();
+            let drilled = findings.filter(|one| one.code == Code::PutBack.name());
+            let drilled = Vec::from_iter(drilled.map(|one| one.name.as_str()));
+            Box::pin(self.put_back(&state, &name, &drilled)).await?;
             let (attempt, ends) = self.seal(&mirrors, context).await?;
             for mirror in &mut link.mirrors {
                 if let Some((_, ends)) = ends.get(&mirror.topic) {

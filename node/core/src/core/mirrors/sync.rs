@@ -163,7 +163,9 @@ fn may_expose(state: &ControllerState, (name, link): (&str, &LinkRecord), topic:
     !source.file.is_empty()
         && !source.allow_open
         && !mirrors.topics.contains_key(topic)
-        && state.following(link.first_producer_id).is_none()
+        && state
+            .following(link.first_producer_id)
+            .is_none_or(|one| one.spec.is_default)
         && mirrors
             .of_link(name)
             .all(|(other, one)| one.is_promoted() || is_named(other.as_str()))

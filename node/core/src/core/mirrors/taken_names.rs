@@ -1,42 +1,55 @@
-//! Warns of local topics that have a name which a link would copy. The link skips the source's topic of that name.
+//! Keeps local topics from taking a name that a link would copy. The link would skip the source's topic of that name.
 
 use crate::{
     access::{Resource, Right},
-    controller::ControllerState,
     core::local::LocalNode,
+    failure::{Failure, Subreason},
     request::context::CallContext,
+    support::suggest::suggest,
+    version::LINK_DEFAULTS,
 };
 
-/// The links that have yet to switch, and whose patterns take in this name.
-fn links_wanting<'a>(
-    state: &'a ControllerState,
-    topic: &'a str,
-) -> impl Iterator<Item = &'a String> {
-    let links = state.sections.mirrors.links.iter();
-    links
-        .filter(move |(name, link)| {
-            link.spec.matches(topic)
-                && link.why_excluded(topic).is_none()
-                && !state.has_switched(name)
-        })
-        .map(|(name, _)| name)
-}
-
 impl LocalNode {
-    /// For a caller who creates a topic, whether or not the source has that name yet.
+    /// The link that would copy a topic of this name, if the caller may know it, and what the topic does to that link.
+    fn name_conflict(&self, topic: &str, context: &CallContext) -> Option<(String, String)> {
+        let state = self.controller();
+        let link = state.links_wanting(topic).next()?;
+        let (name, shown) = match self.access.may(context, Right::Describe, Resource::Cluster) {
+            true => (link.clone(), format!("link {link:?}")),
+            false => ("LINK".to_owned(), "a link".to_owned()),
+        };
+        let problem = format!(
+            "{shown} would copy a topic named {topic:?} from its source, and cannot while one exists here"
+        );
+        Some((name, problem))
+    }
+
+    /// Refuses a new topic's name, whether or not a link's source has it yet.
+    pub(in crate::core) fn check_name_is_free(
+        &self,
+        topic: &str,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let state = self.controller();
+        let is_checked = state.versions.is_on(LINK_DEFAULTS) && !state.topics.contains_key(topic);
+        match self.name_conflict(topic, context).filter(|_| is_checked) {
+            None => Ok(()),
+            Some((link, problem)) => Err(Subreason::ConfirmationRequired.failure(format!(
+                "{problem}; create it at the source, or make the name this cluster's own with `{}`",
+                suggest("mirror update").arg(&link).flag("--exclude", topic)
+            ))),
+        }
+    }
+
+    /// For a topic that was created before logical version 9, when no link can exclude a name yet.
     pub(in crate::core) fn taken_name_warning(
         &self,
         topic: &str,
         context: &CallContext,
     ) -> Option<String> {
-        let state = self.controller();
-        let link = links_wanting(&state, topic).next()?;
-        let link = match self.access.may(context, Right::Describe, Resource::Cluster) {
-            true => format!("link {link:?}"),
-            false => "a link".to_owned(),
-        };
+        let (_, problem) = self.name_conflict(topic, context)?;
         Some(format!(
-            "{link} would copy a topic named {topic:?} from its source, and cannot while this one exists; delete this one if it is meant to be that copy"
+            "{problem}; delete this one if it is meant to be that copy"
         ))
     }
 
@@ -48,7 +61,7 @@ impl LocalNode {
             let taken = notes.skipped.keys().filter(|topic| {
                 state.topics.contains_key(*topic)
                     && !state.sections.mirrors.topics.contains_key(*topic)
-                    && links_wanting(&state, topic).any(|wanting| wanting == link)
+                    && state.links_wanting(topic).any(|wanting| wanting == link)
             });
             let count = taken.count();
             (count > 0).then(|| {

@@ -56,7 +56,11 @@ impl Mirrors {
         }
         link.skipped
             .retain(|topic, _| topic == HIDDEN_TOPICS || is_listed(topic));
-        for patterns in [&mut link.topics, &mut link.follow_trims] {
+        for patterns in [
+            &mut link.topics,
+            &mut link.excluded_topics,
+            &mut link.follow_trims,
+        ] {
             patterns.retain(|pattern| pattern.contains('*') || is_listed(pattern));
         }
         // What is not followed names the source's users and rights.

@@ -72,6 +72,14 @@ impl Schemas {
         self.node.controller().sections.recoveries.count
     }
 
+    /// The events after which records may have ids that this registry has never seen. The cluster's first link is one.
+    fn id_doubts(&self) -> u32 {
+        let state = self.node.controller();
+        let has_linked = state.versions.is_on(crate::version::LINK_DEFAULTS)
+            && state.sections.mirrors.first_producer_id > 0;
+        self.recoveries() + u32::from(has_linked)
+    }
+
     /// A node listens a moment before it has opened the controller's replica, and not every client tries another node after an error.
     async fn wait_started(&self, context: &CallContext) {
         while self.node.replica(CONTROLLER).is_none()

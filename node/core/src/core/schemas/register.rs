@@ -205,7 +205,7 @@ impl Schemas {
                 revision,
                 subject: request.subject.clone(),
                 schema: schema.clone(),
-                recoveries: self.recoveries(),
+                recoveries: self.id_doubts(),
                 spread: self.entropy.next_u64() as u32,
             };
             if commit(leader, SchemaCommand::Register(register), context)

@@ -290,8 +290,11 @@ impl Saving<'_> {
                 if let Some(error) = failure {
                     return Err(CliError::Call(error));
                 }
-                // It fails if the link has begun another mirror meanwhile.
-                let request = v1::DeleteLinkRequest { name: name.clone() };
+                // The directory has the promoted offsets. This fails if the link has begun another mirror meanwhile.
+                let request = v1::DeleteLinkRequest {
+                    name: name.clone(),
+                    abandon_lag: true,
+                };
                 failure = self
                     .standby
                     .client

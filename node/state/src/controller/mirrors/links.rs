@@ -1,11 +1,11 @@
 //! The commands that change a link as a whole.
 
-use super::{LinkRecord, LinkSpec, SourceRecord, no_link, refused};
+use super::{LinkRecord, LinkSpec, SourceRecord, matches_any, no_link, refused};
 use crate::{
     access::users::Users,
     controller::{ControllerState, mutation::Mutation, settings, users},
     failure::Failure,
-    version::MIRRORING,
+    version::{LINK_DEFAULTS, MIRRORING},
 };
 use bytes::Bytes;
 use imprint_proto::envelope;
@@ -126,9 +126,15 @@ impl Mutation for UpdateLink {
 
     fn apply(self, state: &mut ControllerState) -> Result<Bytes, Failure> {
         check_patterns("add_topics", &self.add_topics)?;
-        let LinkRecord { spec, deleted, .. } = link_mut(state, &self.name)?;
+        let LinkRecord {
+            spec,
+            deleted,
+            excluded,
+            ..
+        } = link_mut(state, &self.name)?;
         for pattern in self.add_topics {
             deleted.remove(&pattern);
+            excluded.retain(|one| *one != pattern);
             if !spec.topics.contains(&pattern) {
                 spec.topics.push(pattern);
             }
@@ -138,6 +144,40 @@ impl Mutation for UpdateLink {
         }
         spec.bytes_per_second = self.bytes_per_second.unwrap_or(spec.bytes_per_second);
         spec.check().map(|()| Bytes::new())
+    }
+}
+
+envelope! {
+    /// Leaves names to this cluster's own topics.
+    #[derive(Debug, Clone, PartialEq)]
+    pub struct ExcludeTopics: version 0, compat 0 {
+        link: String,
+        patterns: Vec<String>,
+    }
+}
+
+impl Mutation for ExcludeTopics {
+    const KIND: u32 = 198;
+    const FEATURE: &'static str = LINK_DEFAULTS;
+
+    fn apply(self, state: &mut ControllerState) -> Result<Bytes, Failure> {
+        check_patterns("exclude_topics", &self.patterns)?;
+        let mirrors = state.sections.mirrors.of_link(&self.link);
+        let mut copied = mirrors.filter(|(_, mirror)| !mirror.is_promoted());
+        if let Some((topic, _)) = copied.find(|(topic, _)| matches_any(&self.patterns, topic)) {
+            return Err(refused(format!(
+                "topic {topic:?} is a mirror of link {:?}: promote or delete it first, or exclude fewer names",
+                self.link
+            )));
+        }
+        drop(copied);
+        let excluded = &mut link_mut(state, &self.link)?.excluded;
+        for pattern in self.patterns {
+            if !excluded.contains(&pattern) {
+                excluded.push(pattern);
+            }
+        }
+        check_patterns("exclude_topics", excluded).map(|()| Bytes::new())
     }
 }
 

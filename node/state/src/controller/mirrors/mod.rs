@@ -68,7 +68,7 @@ envelope! {
 
 envelope! {
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub struct LinkRecord: version 1, compat 0 {
+    pub struct LinkRecord: version 2, compat 0 {
         spec: LinkSpec,
         /// The source may have issued any lower id. The link's markers use the id just below. Unique among links.
         first_producer_id: u64,
@@ -82,6 +82,12 @@ envelope! {
         /// The topic ids of the mirrors that have held up the next checkpoint for a while. Empty before logical version 7.
         #[since(1)]
         awaited: BTreeSet<u64> = BTreeSet::new(),
+        /// Patterns of the names that are left to this cluster's own topics. Empty before logical version 9.
+        #[since(2)]
+        excluded: Vec<String> = Vec::new(),
+        /// A mirror was promoted without asking the source. False before logical version 9.
+        #[since(2)]
+        has_failed_over: bool = false,
     }
 }
 
@@ -256,6 +262,13 @@ impl MirrorsRecord {
             .filter(move |(_, mirror)| mirror.link == link)
     }
 
+    /// A link with a source file counts only once it has a mirror.
+    pub fn is_from_kafka(&self, link: &str) -> bool {
+        let record = self.links.get(link);
+        record.is_some_and(|link| !link.spec.source.kafka.is_empty())
+            || self.of_link(link).any(|(_, mirror)| mirror.is_from_kafka())
+    }
+
     pub fn unpromoted(&self, topic: &TopicRecord) -> Option<&MirrorRecord> {
         self.of(topic).filter(|mirror| !mirror.is_promoted())
     }
@@ -316,6 +329,9 @@ impl LinkRecord {
                 "its mirror was deleted here; `imprint mirror add` with its name brings it back",
             );
         }
+        if matches_any(&self.excluded, name) {
+            return Some("it is excluded; `imprint mirror add` with the same pattern ends that");
+        }
         let is_internal =
             name.starts_with("__") && !self.spec.topics.iter().any(|pattern| pattern == name);
         is_internal.then_some("it is internal; `imprint mirror add` with its name copies it")
@@ -329,6 +345,19 @@ fn no_link(name: &str) -> Failure {
 }
 
 impl ControllerState {
+    /// The links that have yet to switch, and would copy a topic of this name.
+    #[doc(hidden)]
+    pub fn links_wanting<'a>(&'a self, topic: &'a str) -> impl Iterator<Item = &'a String> {
+        let links = self.sections.mirrors.links.iter();
+        links
+            .filter(move |(name, link)| {
+                link.spec.matches(topic)
+                    && link.why_excluded(topic).is_none()
+                    && !self.has_switched(name)
+            })
+            .map(|(name, _)| name)
+    }
+
     /// Why a link does not copy a topic that its patterns match.
     #[doc(hidden)]
     pub fn why_not_mirrored(

@@ -24,15 +24,21 @@ pub type Floors = BTreeMap<u64, Vec<(u32, u64)>>;
 envelope! {
     /// A group or queue that has positions in a link's mirrors at the source.
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub struct SourceGroupRecord: version 0, compat 0 {
-        /// By topic id and partition, the source's positions at the last checkpoint or at the move. A topic has none while the
-        /// group's copy here has them.
+    pub struct SourceGroupRecord: version 1, compat 0 {
+        /// By topic id and partition, the source's positions at the last checkpoint or at the move. A topic has none where
+        /// they are not noted, as when the list is long.
         topics: BTreeMap<u64, BTreeMap<u32, u64>>,
         is_queue: bool,
         /// The group was moved here, and has not read on at the source since.
         is_moved: bool,
         /// The same may be true, since it had positions of its own here when the link first noted it.
         may_be_moved: bool,
+        /// The group was moved here, and has read on at the source since. False before logical version 9.
+        #[since(1)]
+        was_moved: bool = false,
+        /// The positions are all that a queue needs to go on: it has finished no later job. False before logical version 9.
+        #[since(1)]
+        is_complete: bool = false,
     }
 }
 

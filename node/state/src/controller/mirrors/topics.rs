@@ -10,7 +10,7 @@ use crate::{
         settings::{COMPRESS_HISTORY, Settings, TIERED, TopicSettings},
     },
     failure::{Failure, Reason},
-    version::MIRRORING,
+    version::{LINK_DEFAULTS, MIRRORING},
 };
 use bytes::Bytes;
 use imprint_proto::envelope;
@@ -442,9 +442,12 @@ impl Mutation for PromoteMirrors {
                 (mirror.copied, mirror.pending) = Default::default();
                 Ok(())
             })?;
-            let read_only = &mut Arc::make_mut(&mut state.sections.mirrors).read_only;
+            let mirrors = Arc::make_mut(&mut state.sections.mirrors);
             for partition in &state.topics[&name.name].partitions {
-                read_only.remove(&partition.partition_id);
+                mirrors.read_only.remove(&partition.partition_id);
+            }
+            if let Some(link) = mirrors.links.get_mut(&mirrors.topics[&name.name].link) {
+                link.has_failed_over |= !self.needs_trust && state.versions.is_on(LINK_DEFAULTS);
             }
         }
         Ok(Bytes::new())

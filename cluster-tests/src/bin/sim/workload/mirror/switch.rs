@@ -95,7 +95,9 @@ impl Run {
         let request = v1::FailOverMirrorsRequest {
             mirrors: Self::selection(&topics),
             force: true,
-            dry_run: false,
+            keep_groups: vec!["*".into()],
+            ignore: imprint_cluster_tests::moves::all_failover_findings(),
+            ..Default::default()
         };
         self.in_time("the failover", async || {
             self.actor
@@ -156,6 +158,7 @@ impl Run {
             let request = v1::PromoteMirrorsRequest {
                 mirrors: Self::selection(&topics),
                 accept_aborted,
+                keep_groups: vec!["*".into()],
                 ..Default::default()
             };
             let (began, result) = (

@@ -41,6 +41,8 @@ const MAX_CHECKPOINT_LAG_MS: u64 = 60_000;
 /// Retention and new mirrors wait this long for a whole checkpoint.
 const MAX_HELD: Duration = Duration::from_secs(5);
 const MAX_NAMED_TRANSACTIONS: usize = 1000;
+/// Begins the problem of a group whose offsets a checkpoint could not store.
+pub(super) const GROUP_NOT_COPIED: &str = "the offsets of group";
 
 struct LinkTask {
     mirrors: Arc<Mirrors>,
@@ -203,6 +205,9 @@ impl LinkTask {
         let synced = mirrors.sync(&self.link, &survey, at_us).await;
         problems.extend(synced.problems);
         self.notes.withheld = synced.withheld;
+        if let Err(failure) = Box::pin(mirrors.adopt_default(&client, &self.link)).await {
+            tracing::debug!(%failure, "a link has not got its default yet");
+        }
         let groups = reading.iter().flatten().find_map(Reading::groups);
         Box::pin(mirrors.observe(&self.link, (&survey, &skipped), groups)).await;
         (self.notes.problems, self.notes.skipped) = (problems, skipped);

@@ -1,6 +1,6 @@
 //! Stores a checkpoint once its mirrors have reached its ends.
 
-use super::{LinkTask, notes::waits_for, topics::StartOffsets};
+use super::{GROUP_NOT_COPIED, LinkTask, notes::waits_for, topics::StartOffsets};
 use crate::{
     controller::{
         ControllerState,
@@ -256,7 +256,7 @@ impl LinkTask {
             };
             self.refused_groups.extend(problem.map(|problem| {
                 format!(
-                    "the offsets of group {:?} are not copied: {problem}",
+                    "{GROUP_NOT_COPIED} {:?} are not copied: {problem}",
                     group.name
                 )
             }));

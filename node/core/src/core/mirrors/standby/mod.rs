@@ -2,15 +2,18 @@
 //!
 //! The controller's leader runs a [`Round`] for each such link, every `mirror.interval` and before a promotion. Copiers also sync the
 //! registry, before they append. Each change needs the rights of the link's *owner*, the user who chose what it follows.
+//! The [`defaults`] have no owner: like topics and offsets, they come with the link itself.
 
+mod defaults;
 mod queues;
 mod registry;
 mod round;
 mod scope;
+mod subjects;
 mod users;
 
 pub(super) use registry::RegistrySyncs;
-pub(super) use round::spares_users;
+pub(super) use round::{is_needed, spares_users};
 
 use super::{Mirrors, RECONCILE_INTERVAL, node_context, sources::SourceClient};
 use crate::{
@@ -69,6 +72,7 @@ impl Mirrors {
             all_resources: wanted.all_resources,
             names: wanted.names,
             owner: context.principal().and_then(Principal::to_stored),
+            is_default: false,
         };
         let (set, state) = (
             SetFollowing {

@@ -16,6 +16,9 @@ use bytes::Bytes;
 use imprint_proto::v1::AclResource;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// A dead letter is written with a user's rights, and a link that has the default acts for no user.
+pub(super) const NEEDS_OWNER: &str = "with logins, that takes `imprint mirror update --follow schemas,queues`, or else a move or a promotion";
+
 fn dead_letter_topic(settings: &Settings) -> Option<&String> {
     settings
         .get(DEAD_LETTER_TOPIC.name)
@@ -62,6 +65,10 @@ impl Round<'_> {
                 "the settings of group {group:?}: an ACL denies them to the link's user"
             ));
         }
+        if self.following.spec.is_default && !groups.is_empty() {
+            let own = self.own_groups().await?;
+            groups.retain(|group, _| !own.contains(group));
+        }
         if groups.is_empty() {
             return Ok(());
         }
@@ -82,6 +89,20 @@ impl Round<'_> {
         self.as_owner(lines, self.mirrors.control.mutate(change, &context))
             .await
             .map(drop)
+    }
+
+    /// The groups that work here: they were moved, or read a topic that is no mirror of the link.
+    async fn own_groups(&self) -> Result<BTreeSet<String>, Failure> {
+        let (mirrors, link) = (&self.state.sections.mirrors, &self.following.link);
+        let noted = &mirrors.link(link)?.groups;
+        let mut used = Box::pin(self.mirrors.unfollowed(&node_context())).await?;
+        used.retain(|group, own| {
+            noted
+                .get(group)
+                .is_some_and(|one| one.is_moved || one.was_moved)
+                || !own.is_within(self.state, link)
+        });
+        Ok(used.into_keys().collect())
     }
 
     fn why_omitted(&self, group: &str, scope: &Scope) -> Option<&'static str> {
@@ -105,6 +126,9 @@ impl Round<'_> {
             ));
         }
         let node = &self.mirrors.node;
+        if self.following.spec.is_default && node.access.is_required() {
+            return Some(NEEDS_OWNER.to_owned());
+        }
         [&DEAD_LETTER_TOPIC, &DEAD_LETTER_COPIES]
             .into_iter()
             .find_map(|config| {

@@ -4,13 +4,16 @@
 //! The copiers of a node share their syncs, and a sync costs one small call to each registry unless either has changed.
 
 use super::{
+    defaults::Compared,
     imprint_client,
     round::{Round, ask_source, check_cluster},
+    subjects::{Picker, Subjects},
 };
 use crate::{
     access::rights::{is_named_after_topic, topic_of},
     config::keys,
     controller::{
+        ControllerState,
         mirrors::{LinkSpec, MirrorRecord, refused},
         standby::outdated,
     },
@@ -36,7 +39,7 @@ use std::{
 use tokio::{sync::Mutex, time::Instant};
 
 /// Asks a registry only for its revision and next id.
-const PROBE: v1::ExportSchemasRequest = v1::ExportSchemasRequest {
+pub(super) const PROBE: v1::ExportSchemasRequest = v1::ExportSchemasRequest {
     page_token: u64::MAX,
     skip_denied: true,
 };
@@ -45,9 +48,11 @@ const MAX_REFUSED: usize = 1000;
 
 /// Begins the omission that a sync of the registry reports.
 pub(super) const SUBJECTS_OMITTED: &str = "the schemas of ";
+/// Ends that omission if records were copied that may need those schemas.
+pub(super) const UNDECODABLE: &str = "that any topic may use, whose records can't be decoded here";
 
 /// A subject and a version number.
-type VersionKey = (String, u32);
+pub(super) type VersionKey = (String, u32);
 /// Why each of these versions of the source cannot be imported.
 type Refused = BTreeMap<VersionKey, String>;
 
@@ -60,34 +65,95 @@ struct Lacking {
     withheld_other_subjects: u32,
 }
 
+/// By link id.
 #[derive(Default)]
-pub(in crate::core::mirrors) struct RegistrySyncs {
+pub(in crate::core::mirrors) struct RegistrySyncs(
+    parking_lot::Mutex<BTreeMap<u64, Arc<LinkSyncs>>>,
+);
+
+impl RegistrySyncs {
+    /// Also forgets the links that are gone.
+    pub(super) fn of(&self, state: &ControllerState, link_id: u64) -> Arc<LinkSyncs> {
+        let (mut all, links) = (self.0.lock(), &state.sections.mirrors.links);
+        if !all.contains_key(&link_id) {
+            all.retain(|id, _| links.values().any(|link| link.first_producer_id == *id));
+        }
+        Arc::clone(all.entry(link_id).or_default())
+    }
+}
+
+#[derive(Default)]
+pub(super) struct LinkSyncs {
     /// The number of the latest sync that has begun.
     begun: AtomicU64,
     last: Mutex<LastSync>,
+    /// For a link that does not follow the registry.
+    pub compared: Mutex<Option<Compared>>,
 }
 
 #[derive(Default)]
 struct LastSync {
-    link_id: u64,
     number: u64,
     failure: Option<Failure>,
     lacking: Arc<Lacking>,
     /// The probes of the source and of this cluster before the last full comparison, and its time.
     compared: Option<([v1::ExportSchemasResponse; 2], Instant)>,
+    /// What that was limited to.
+    subjects: Option<Subjects>,
     /// The source's next id, as this node has last told it to the registry here.
     next_id: u32,
 }
 
 /// The registry here, without the schemas' texts.
 #[derive(Default)]
-struct Inventory {
-    versions: BTreeMap<VersionKey, v1::SchemaVersion>,
-    guids: BTreeMap<u32, String>,
+pub(super) struct Inventory {
+    pub versions: BTreeMap<VersionKey, v1::SchemaVersion>,
+    pub guids: BTreeMap<u32, String>,
     configs: Vec<v1::SchemaConfig>,
 }
 
-fn parts(entry: &v1::SchemaEntry) -> Option<(VersionKey, &v1::SchemaVersion, &v1::Schema)> {
+impl Inventory {
+    pub fn is_read_only(&self) -> bool {
+        let mut configs = self.configs.iter();
+        configs.any(|one| one.subject.is_empty() && one.mode() == READONLY)
+    }
+}
+
+/// Describes a version of the source whose id or number means something else here.
+pub(super) fn conflict(
+    here: &Inventory,
+    key: &VersionKey,
+    version: &v1::SchemaVersion,
+    schema: &v1::Schema,
+) -> Option<String> {
+    let guid = here.guids.get(&version.id);
+    let conflicts = guid.is_some_and(|guid| *guid != schema.guid)
+        || here
+            .versions
+            .get(key)
+            .is_some_and(|own| own.id != version.id);
+    conflicts.then(|| {
+        format!(
+            "version {} of subject {:?} has id {} at the source, which conflicts with the schemas here",
+            version.version, version.subject, version.id
+        )
+    })
+}
+
+/// A source of a release without a registry has no schemas.
+pub(super) async fn probe(client: &Client) -> Result<v1::ExportSchemasResponse, Failure> {
+    ask_source(async {
+        match client.schemas().export(PROBE).await {
+            Err(error) if error.code() == tonic::Code::Unimplemented => Ok(Default::default()),
+            answer => answer,
+        }
+    })
+    .await
+}
+
+pub(super) fn parts(
+    entry: &v1::SchemaEntry,
+) -> Option<(VersionKey, &v1::SchemaVersion, &v1::Schema)> {
     let version = entry.version.as_ref()?;
     Some((
         (version.subject.clone(), version.version),
@@ -101,7 +167,7 @@ fn may_be_used_in(subject: &str, topic: &str) -> bool {
     !is_named_after_topic(subject) || topic_of(subject) == topic
 }
 
-async fn source_page(
+pub(super) async fn source_page(
     client: &Client,
     link: &LinkSpec,
     page_token: u64,
@@ -126,7 +192,10 @@ impl Mirrors {
         topic: &str,
     ) -> Result<(), Failure> {
         let (state, link_id) = (self.node.controller(), mirror.first_producer_id);
-        if !state.following(link_id).is_some_and(|one| one.spec.schemas) {
+        if !state
+            .following(link_id)
+            .is_some_and(|one| one.spec.guards_schemas())
+        {
             return Ok(());
         }
         let waits = |why: &str| refused(format!("its records wait for their schemas: {why}"));
@@ -139,7 +208,7 @@ impl Mirrors {
         needed.map_or(Ok(()), |(_, why)| Err(waits(why)))
     }
 
-    async fn inventory(&self) -> Result<Inventory, Failure> {
+    pub(super) async fn inventory(&self) -> Result<Inventory, Failure> {
         fold_pages(Inventory::default(), |mut here, page_token| async move {
             let request = v1::ExportSchemasRequest {
                 page_token,
@@ -166,19 +235,8 @@ impl Mirrors {
         fold_pages((), |(), page_token| async move {
             let page = source_page(client, link, page_token).await?;
             for (key, version, schema) in page.entries.iter().filter_map(parts) {
-                if here
-                    .guids
-                    .get(&version.id)
-                    .is_some_and(|guid| *guid != schema.guid)
-                    || here
-                        .versions
-                        .get(&key)
-                        .is_some_and(|own| own.id != version.id)
-                {
-                    return Err(refused(format!(
-                        "version {} of subject {:?} has id {} at the source, which conflicts with the schemas here",
-                        version.version, version.subject, version.id
-                    )));
+                if let Some(why) = conflict(here, &key, version, schema) {
+                    return Err(refused(why));
                 }
             }
             match here.versions.is_empty() {
@@ -219,7 +277,7 @@ impl Mirrors {
 impl Round<'_> {
     /// Replaces `omissions` if the source answers.
     pub async fn follow_schemas(&self, omissions: &mut Vec<String>) -> Result<(), Failure> {
-        if !self.following.spec.schemas {
+        if !self.following.spec.guards_schemas() {
             return Ok(());
         }
         let lacking = self.sync_registry().await?;
@@ -229,6 +287,11 @@ impl Round<'_> {
                 "{SUBJECTS_OMITTED}{count} subject(s) of topics that the link's user may not read"
             ));
         }
+        if let count @ 1.. = lacking.withheld_other_subjects {
+            omissions.push(format!(
+                "{SUBJECTS_OMITTED}{count} denied subject(s) {UNDECODABLE}"
+            ));
+        }
         match (
             lacking.refused.values().next(),
             lacking.withheld_other_subjects,
@@ -236,22 +299,16 @@ impl Round<'_> {
             (Some(why), _) => Err(refused(why)),
             (None, 0) => Ok(()),
             (None, count) => Err(refused(format!(
-                "an ACL denies the link's user {count} subject(s) that any topic may use, whose records can't be decoded here; the others are followed"
+                "an ACL denies the link's user {count} subject(s) {UNDECODABLE}; the others are followed"
             ))),
         }
     }
 
     /// The outcome of a sync that began after this call. A cancelled sync leaves none, so the next caller runs its own.
     async fn sync_registry(&self) -> Result<Arc<Lacking>, Failure> {
-        let syncs = &self.mirrors.registry_syncs;
+        let syncs = self.mirrors.registry_syncs.of(self.state, self.link_id);
         let too_early = syncs.begun.load(Ordering::SeqCst);
         let mut last = syncs.last.lock().await;
-        if last.link_id != self.link_id {
-            *last = LastSync {
-                link_id: self.link_id,
-                ..LastSync::default()
-            };
-        }
         if last.number <= too_early {
             let number = syncs.begun.fetch_add(1, Ordering::SeqCst) + 1;
             last.failure = self.sync_if_changed(&mut last).await.err();
@@ -265,9 +322,18 @@ impl Round<'_> {
     async fn sync_if_changed(&self, last: &mut LastSync) -> Result<(), Failure> {
         let (client, context) = (self.client().await?, node_context());
         let client = imprint_client(&client)?;
-        let schemas = client.schemas();
+        if !self.following.spec.schemas
+            && let Some(lacking) = Box::pin(self.watch_registry(client)).await?
+        {
+            last.compared = None;
+            last.lacking = Arc::new(Lacking {
+                refused: lacking.into_iter().collect(),
+                ..Lacking::default()
+            });
+            return Ok(());
+        }
         let (source, here) = tokio::try_join!(
-            ask_source(schemas.export(PROBE)),
+            probe(client),
             Box::pin(self.mirrors.schemas.export(PROBE, &context))
         )?;
         // The probe of an older release shows new ids, but not every change.
@@ -276,32 +342,46 @@ impl Round<'_> {
             None => self.mirrors.node.settings.get(keys::MIRROR_INTERVAL),
         };
         let probes = [source, here];
-        let compared = last.compared.as_ref();
+        let is_limited = self.following.spec.is_default;
+        let subjects = is_limited.then(|| Subjects::of(&self.mirrors.node.controller(), self.link));
+        let compared = last.compared.as_ref().filter(|_| last.subjects == subjects);
         if compared.is_none_or(|(known, at)| *known != probes || at.elapsed() >= max_age) {
-            last.lacking = Arc::new(Box::pin(self.copy_registry(client, &mut last.next_id)).await?);
-            last.compared = Some((probes, Instant::now()));
+            let copy = self.copy_registry(client, subjects.as_ref(), &mut last.next_id);
+            last.lacking = Arc::new(Box::pin(copy).await?);
+            (last.compared, last.subjects) = (Some((probes, Instant::now())), subjects);
         }
         Ok(())
     }
 
-    async fn copy_registry(&self, client: &Client, next_id: &mut u32) -> Result<Lacking, Failure> {
+    /// Without `subjects`, it copies all.
+    async fn copy_registry(
+        &self,
+        client: &Client,
+        subjects: Option<&Subjects>,
+        next_id: &mut u32,
+    ) -> Result<Lacking, Failure> {
         let here = &self.mirrors.inventory().await?;
-        if !here
-            .configs
-            .iter()
-            .any(|one| one.subject.is_empty() && one.mode() == READONLY)
-        {
+        if !here.is_read_only() {
             let lines = vec![format!("set the registry's mode to {READONLY}")];
             self.as_owner(lines, self.mirrors.lock_registry(&node_context()))
                 .await?;
         }
         // The subjects that both sides have. The empty name stands for the defaults.
         let shared = BTreeSet::from([String::new()]);
-        let start = (Refused::new(), shared, v1::ExportSchemasResponse::default());
+        let start = (
+            Refused::new(),
+            shared,
+            Picker::default(),
+            v1::ExportSchemasResponse::default(),
+        );
         let pages = fold_pages(
             start,
-            |(mut refused, mut shared, _), page_token| async move {
-                let page = source_page(client, self.link, page_token).await?;
+            |(mut refused, mut shared, mut picker, _), page_token| async move {
+                let mut page = source_page(client, self.link, page_token).await?;
+                if let Some(subjects) = subjects {
+                    page.entries = picker.pick(std::mem::take(&mut page.entries), subjects);
+                    page.configs.retain(|one| subjects.contains(&one.subject));
+                }
                 for (key, version, schema) in page.entries.iter().filter_map(parts) {
                     let known = here.versions.get(&key);
                     shared.extend(known.map(|_| version.subject.clone()));
@@ -311,10 +391,10 @@ impl Round<'_> {
                     }
                 }
                 let next = page.next_page_token;
-                Ok::<_, Failure>(((refused, shared, page), next))
+                Ok::<_, Failure>(((refused, shared, picker, page), next))
             },
         );
-        let (refused, mut shared, last) = pages.await?;
+        let (refused, mut shared, _, last) = pages.await?;
         if last.withheld_topic_subjects > 0 || last.withheld_other_subjects > 0 {
             // The source lists the config of each permitted subject, and the others keep their level here.
             shared.retain(String::is_empty);

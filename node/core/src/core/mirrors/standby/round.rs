@@ -1,6 +1,11 @@
 //! One sync of all that a link follows.
 
-use super::{imprint_client, registry::SUBJECTS_OMITTED, scope::Scope};
+use super::{
+    imprint_client,
+    queues::NEEDS_OWNER,
+    registry::{SUBJECTS_OMITTED, UNDECODABLE},
+    scope::Scope,
+};
 use crate::{
     access::Principal,
     controller::{
@@ -37,6 +42,11 @@ pub(in crate::core::mirrors) fn spares_users(problem: &str) -> bool {
     problem.starts_with(SCHEMAS) || problem.starts_with(QUEUES)
 }
 
+/// Whether an omission is of something that the link's records or queues need, and that no look at the source reports.
+pub(in crate::core::mirrors) fn is_needed(omission: &str) -> bool {
+    omission.ends_with(NEEDS_OWNER) || omission.ends_with(UNDECODABLE)
+}
+
 pub(super) async fn ask_source<T>(
     call: impl Future<Output = Result<T, impl Into<SourceError>>>,
 ) -> Result<T, Failure> {
@@ -60,7 +70,8 @@ fn shortened(mut line: String) -> String {
     line
 }
 
-fn first_omissions(all: Vec<String>) -> impl Iterator<Item = String> {
+fn first_omissions(mut all: Vec<String>) -> impl Iterator<Item = String> {
+    all.sort_by_key(|omission| !is_needed(omission));
     let more = all.len().saturating_sub(MAX_OMISSIONS);
     let first = all.into_iter().take(MAX_OMISSIONS).map(shortened);
     first.chain((more > 0).then(|| format!("{more} more of that kind")))

@@ -95,7 +95,8 @@ fn members(step: Step, group: &SourceGroup, mirrors: &[MirrorName]) -> Option<Fi
 }
 
 fn not_movable(finding: Finding) -> Finding {
-    finding.refuses(Step::MoveGroup).refuses(Step::Promote)
+    let steps = [Step::MoveGroup, Step::Promote, Step::Failover];
+    steps.into_iter().fold(finding, Finding::refuses)
 }
 
 /// An ordered queue is not copied to a cluster that would deliver it in any order.
@@ -127,12 +128,15 @@ fn not_copied(group: &SourceGroup) -> Option<Finding> {
         group.name,
         group.problem.as_ref()?
     );
-    Some(Finding::new(
-        Code::OffsetsUnknown,
-        subject_of(group),
-        Effect::Repeats,
-        text,
-    ))
+    Some(
+        Finding::new(
+            Code::OffsetsUnknown,
+            subject_of(group),
+            Effect::Repeats,
+            text,
+        )
+        .refuses(Step::Failover),
+    )
 }
 
 fn unreadable(group: &SourceGroup) -> Option<Finding> {

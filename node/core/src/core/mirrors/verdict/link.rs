@@ -1,7 +1,7 @@
 //! The rules about a link as a whole.
 
-use super::{Case, Code, Effect, Finding, Here, Step, Subject};
-use crate::core::mirrors::visible::HIDDEN_PROBLEM;
+use super::{Ask, Case, Code, Effect, Finding, Here, Step, Subject};
+use crate::{core::mirrors::visible::HIDDEN_PROBLEM, failure::source::UNAVAILABLE};
 
 /// What holds up the link's task or its standby's rounds. A step that is under way does their work itself.
 pub(super) fn problems(case: &Case<'_>, here: &Here) -> Vec<Finding> {
@@ -17,7 +17,12 @@ pub(super) fn problems(case: &Case<'_>, here: &Here) -> Vec<Finding> {
         .flat_map(|notes| &notes.problems)
         .map(|text| (Code::Link, text));
     let of_standby = followings
-        .flat_map(|(_, one)| &one.problems)
+        .flat_map(|(_, one)| {
+            // The link's task reports a source that stays away.
+            let is_left_out = one.spec.is_default && matches!(case.ask, Ask::Health);
+            let problems = one.problems.iter();
+            problems.filter(move |text| !(is_left_out && text.contains(UNAVAILABLE)))
+        })
         .map(|text| (Code::Following, text));
     let finding = |(code, text): (Code, &String)| {
         let text = match here.hides_problems {

@@ -9,6 +9,7 @@ mod excess;
 mod finding;
 mod groups;
 mod link;
+mod needs;
 mod offsets;
 mod queues;
 mod rights;
@@ -19,6 +20,7 @@ mod source;
 #[cfg(test)]
 mod tests;
 mod topics;
+mod used;
 
 pub(super) use finding::{Code, Effect, Finding, Step, Subject};
 pub(super) use groups::{left_out, not_reached, running_here};
@@ -57,8 +59,10 @@ const RULES: &[Rule] = &[
     topics::behind,
     groups::further_here,
     groups::own_positions,
-    offsets::unfollowed,
+    used::findings,
     offsets::awaited,
+    offsets::not_stored,
+    needs::unmet,
     link::problems,
     excess::readers_without_group,
     rights::findings,
@@ -115,6 +119,8 @@ pub(super) struct Here {
     pub own: Option<Result<Vec<v1::BackupGroup>, Failure>>,
     /// The groups and queues that no link's copy replaces, if a rule needs them.
     pub unfollowed: Option<Result<LocalGroups, Failure>>,
+    /// For a failover, those of them that have members or that the caller may not change, with the reason.
+    pub held: BTreeMap<String, String>,
 }
 
 impl<'a> Ask<'a> {
@@ -139,7 +145,20 @@ impl<'a> Ask<'a> {
         match self {
             Self::Move(request) => &request.ignore,
             Self::Promote(request) => &request.ignore,
+            Self::Failover(request) => &request.ignore,
             _ => &[],
+        }
+    }
+
+    /// Whether a group is to keep its own positions here. One that stays at the source needs no others.
+    fn keeps(self, group: &str) -> bool {
+        match self {
+            Self::Promote(request) => {
+                matches_any(&request.keep_groups, group)
+                    || matches_any(&request.abandon_groups, group)
+            }
+            Self::Failover(request) => matches_any(&request.keep_groups, group),
+            _ => false,
         }
     }
 
@@ -169,6 +188,7 @@ impl<'a> Ask<'a> {
             .and_then(|code| code.flag(stop.step()));
         match (flag.unwrap_or(Flag::None), self) {
             (Flag::Ignore, _) => self.ignored().contains(&finding.code),
+            (Flag::KeepGroup, _) => self.keeps(&finding.name),
             (Flag::AbandonGroup, Self::Promote(request)) => {
                 matches_any(&request.abandon_groups, &finding.name)
             }
@@ -243,6 +263,12 @@ impl<'a> Case<'a> {
                     || self.is_preview
                         && finding.effect() == Effect::Unknown
                         && finding.subject() == Subject::Link
+            }
+            // Topics that are named in full have their mirrors.
+            ask if finding.code == Code::HiddenTopics.name() => {
+                ask.selection().is_none_or(|given| {
+                    given.topics.is_empty() || given.topics.iter().any(|one| one.contains('*'))
+                })
             }
             _ => true,
         }
@@ -329,11 +355,18 @@ impl Mirrors {
             false => HERE_TIMEOUT.min(caller.left() / 4),
         });
         let interval: Duration = self.node.settings.get(keys::MIRROR_INTERVAL);
+        let unfollowed = match used::needs_unfollowed(&case) {
+            true => Some(Box::pin(self.unfollowed(&context)).await),
+            false => None,
+        };
         let here = Here {
-            unfollowed: match offsets::needs_unfollowed(&case) {
-                true => Some(Box::pin(self.unfollowed(&context)).await),
-                false => None,
+            held: match (case.ask, &unfollowed) {
+                (Ask::Failover(_), Some(Ok(used))) => {
+                    Box::pin(self.held(&case, used, caller)).await
+                }
+                _ => BTreeMap::new(),
             },
+            unfollowed,
             own: match groups::needs_own_positions(&case) {
                 true => Some(Box::pin(self.own_positions(&context)).await),
                 false => None,

@@ -1,6 +1,6 @@
 //! The settings of the queues whose positions a link copies. A move and a promotion bring them; a failover has only those that the link follows.
 
-use super::{Ask, Case, Code, Effect, Finding, SourceFacts, Step, Subject};
+use super::{Ask, Case, Code, Effect, Finding, SourceFacts, Step, Subject, needs::lacks_default};
 use crate::{
     controller::{ControllerState, mirrors::matches_any, settings::Settings, standby::Following},
     core::{
@@ -133,6 +133,8 @@ pub(super) fn settings(case: &Case<'_>, source: &SourceFacts<'_>) -> Vec<Finding
         findings.extend(unfollowed.map(|listed| {
             about(format!("after a failover, queue {name:?} would lack {listed}"))
                 .way_on("set them with `imprint group configure`, or let the link `--follow queues`; a move or a promotion brings them")
+                .refuses(Step::Failover)
+                .when(lacks_default(case.state, case.link), Finding::in_health)
         }));
         findings.extend(
             carried
@@ -142,6 +144,7 @@ pub(super) fn settings(case: &Case<'_>, source: &SourceFacts<'_>) -> Vec<Finding
                     about(format!("queue {name:?} would lack {what}"))
                         .way_on(way_on)
                         .refuses(Step::MoveGroup)
+                        .refuses(Step::Failover)
                         .when(!is_abandoned, |one| one.refuses(Step::Promote))
                 }),
         );

@@ -1,6 +1,6 @@
 //! The rules about rights, and about what else a standby follows or fails to: schemas, queue settings and deletions.
 
-use super::{Ask, Case, Code, Effect, Finding, Here, Step, Subject};
+use super::{Ask, Case, Code, Effect, Finding, Here, Step, Subject, seen};
 use crate::{
     access::{
         Resource, Right,
@@ -10,7 +10,7 @@ use crate::{
     controller::standby::Following,
     core::mirrors::{
         Mirrors,
-        standby::spares_users,
+        standby::{is_needed, spares_users},
         sync::{is_gone, with_deadline},
     },
     failure::Failure,
@@ -19,6 +19,9 @@ use crate::{
 };
 use imprint_proto::v1::BindingResource;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Outlasts the timeouts with which a sync and a look find that the source is gone.
+const SYNC_MAY_TRAIL_MS: u64 = 60_000;
 
 pub(super) fn findings(case: &Case<'_>, here: &Here) -> Vec<Finding> {
     let is_asked = matches!(case.ask, Ask::Status | Ask::Promote(_) | Ask::Failover(_));
@@ -33,11 +36,11 @@ pub(super) fn findings(case: &Case<'_>, here: &Here) -> Vec<Finding> {
             findings.extend(fences(case, following));
             findings
                 .extend(unwritable(case).filter(|_| following.spec.users && here.requires_login));
-            findings.extend(not_followed(case));
+            findings.extend(not_followed(case, following.spec.is_default));
         }
         // That is no news in the status of a link that was never meant to follow them.
         None if matches!(case.ask, Ask::Status) => {}
-        None => findings.extend(not_followed(case)),
+        None => findings.extend(not_followed(case, false)),
     }
     findings
 }
@@ -67,7 +70,7 @@ fn deleted_topics(case: &Case<'_>) -> impl Iterator<Item = Finding> {
 }
 
 /// A promotion brings the settings of queues itself.
-fn not_followed(case: &Case<'_>) -> Vec<Finding> {
+fn not_followed(case: &Case<'_>, is_default: bool) -> Vec<Finding> {
     let finding = |what| {
         about_rights(
             case,
@@ -77,7 +80,11 @@ fn not_followed(case: &Case<'_>) -> Vec<Finding> {
         )
     };
     let mut all = case.state.not_followed(case.link);
-    all.retain(|what| what != Following::QUEUE_SETTINGS || !matches!(case.ask, Ask::Promote(_)));
+    match case.ask {
+        Ask::Promote(_) => all.retain(|what| what != Following::QUEUE_SETTINGS && !is_needed(what)),
+        Ask::Status if is_default => all.retain(|what| what != Following::USERS),
+        _ => {}
+    }
     all.into_iter().map(finding).collect()
 }
 
@@ -88,7 +95,16 @@ fn outdated(case: &Case<'_>, following: &Following, here: &Here) -> Option<Findi
     if !following.spec.users || only_others_fail || matches!(case.ask, Ask::Promote(_)) {
         return None;
     }
-    let since = match following.synced_us.map(|at| here.now_us.saturating_sub(at)) {
+    let age_us = following.synced_us.map(|at| here.now_us.saturating_sub(at));
+    // What has changed since the source was lost is part of the lag.
+    let has_failed_before = seen::age_ms(case).is_some_and(|seen_ms| {
+        let allowed_ms =
+            u128::from(seen_ms) + u128::from(SYNC_MAY_TRAIL_MS) + here.old_after.as_millis();
+        age_us.map_or(!problems.is_empty(), |age| {
+            u128::from(age / 1000) > allowed_ms
+        })
+    });
+    let since = match age_us {
         Some(age) if problems.is_empty() && u128::from(age) < here.old_after.as_micros() => {
             return None;
         }
@@ -98,7 +114,8 @@ fn outdated(case: &Case<'_>, following: &Following, here: &Here) -> Option<Findi
     let text = format!("{since}, so users may have rights here that the source has taken away");
     Some(
         about_rights(case, Code::OutdatedRights, Effect::Exposes, text)
-            .way_on("repeat its recent revocations and denials here"),
+            .way_on("repeat its recent revocations and denials here")
+            .when(has_failed_before, |one| one.refuses(Step::Failover)),
     )
 }
 

@@ -3,9 +3,8 @@
 use super::{Code, Step, Subject};
 use crate::{
     access::{Resource, Right},
-    controller::mirrors::refused,
     failure::Failure,
-    support::link_view::{sentence, stop_of},
+    support::link_view::{refusal_of, sentence, stop_of},
 };
 use imprint_proto::v1;
 use prost::Message;
@@ -73,12 +72,11 @@ impl Verdict {
             return Ok(None);
         };
         let text = sentence(first, self.step);
+        let reason = refusal_of(first, stop.step());
         match stops.filter(|(_, stop)| !stop.waits).count() {
             _ if stop.waits => Ok(Some(text)),
-            0 => Err(refused(text)),
-            more => Err(refused(format!(
-                "{text} (and {more} more, which --dry-run lists)"
-            ))),
+            0 => Err(reason.failure(text)),
+            more => Err(reason.failure(format!("{text} (and {more} more, which --dry-run lists)"))),
         }
     }
 

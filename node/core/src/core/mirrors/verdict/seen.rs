@@ -43,15 +43,24 @@ pub(super) fn lasting(before: Option<&LogEnds>, now: &LogEnds) -> LogEnds {
     topics.collect()
 }
 
+fn last_look(case: &Case<'_>) -> v1::SwitchVerdict {
+    let notes = case.report.links.get(case.link);
+    let seen = notes.and_then(|notes| v1::SwitchVerdict::decode(notes.seen.clone()).ok());
+    seen.unwrap_or_default()
+}
+
+/// The age of the last look, if there was one.
+pub(super) fn age_ms(case: &Case<'_>) -> Option<u64> {
+    last_look(case).source_age_ms
+}
+
 /// Adds the findings of the last look. Returns how many it has omitted, and its age.
 pub(super) fn recall(
     case: &Case<'_>,
     here: &Here,
     findings: &mut Vec<Finding>,
 ) -> (u32, Option<u64>) {
-    let notes = case.report.links.get(case.link);
-    let seen = notes.and_then(|notes| v1::SwitchVerdict::decode(notes.seen.clone()).ok());
-    let seen = seen.unwrap_or_default();
+    let seen = last_look(case);
     let is_promoted = |topic: &String| {
         case.state
             .sections
@@ -77,7 +86,17 @@ pub(super) fn recall(
             && (one.code != Code::DeletedHere.name()
                 || is_recent && deleted.is_some_and(|all| all.contains(&one.name)))
     };
-    findings.extend(seen.findings.into_iter().filter(holds).map(Finding));
+    // A switch that has nothing left to do needs no flag.
+    let is_due = |one: &v1::SwitchFinding| {
+        !case.mirrors.is_empty() || case.ask.step().is_none() || one.stops.is_empty()
+    };
+    findings.extend(
+        seen.findings
+            .into_iter()
+            .filter(holds)
+            .filter(is_due)
+            .map(Finding),
+    );
     if is_recent || matches!(case.ask, Ask::Health) || case.mirrors.is_empty() {
         return (seen.omitted, seen.source_age_ms);
     }
@@ -173,6 +192,7 @@ impl Mirrors {
             .log_ends(link, &mirrors, LOG_ENDS_TIMEOUT)
             .await
             .unwrap_or_default();
+        let schemas = Box::pin(self.schema_finding(link, &mirrors)).await;
         let new = survey
             .topics
             .keys()
@@ -188,6 +208,7 @@ impl Mirrors {
         };
         let case = Case::new(Ask::Status, &state, (link, &mirrors), &report);
         let findings = SOURCE_RULES.iter().flat_map(|rule| rule(&case, &source));
+        let findings = findings.chain(schemas);
         let kept = before.into_iter().flat_map(|seen| &seen.verdict.findings);
         let kept = kept.filter(|one| {
             groups.is_none() && matches!(one.subject(), Subject::Group | Subject::Queue)

@@ -18,10 +18,11 @@ pub(super) fn pending(case: &Case<'_>, _: &Here) -> Vec<Finding> {
         let about = |code, text| Finding::new(code, (Subject::Setting, name), Effect::LeavesBehind, text).in_health();
         let changed = format!("the source of mirror {name:?} has changed {changes}, which could delete records");
         Some(match (case.state.awaits_cleanup_policy(&case.state.topics[name]), case.ask.step()) {
-            (true, None | Some(Step::Promote)) => {
+            (true, None | Some(Step::Promote | Step::Failover)) => {
                 about(Code::PendingPolicy, format!("the source has changed the cleanup policy of topic {name:?}, with {changes}"))
                     .way_on("run `imprint mirror accept`, undo the change there, or delete the topic here and add it again")
                     .refuses(Step::Promote)
+                    .refuses(Step::Failover)
             }
             (_, None) => about(Code::PendingSetting, changed).way_on("see `imprint mirror accept`"),
             (_, Some(_)) => about(Code::PendingSetting, format!("{changed}, and a switch does not apply that"))

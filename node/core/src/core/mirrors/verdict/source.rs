@@ -74,9 +74,14 @@ pub(super) fn unmirrored(case: &Case<'_>, source: &SourceFacts<'_>) -> Vec<Findi
     let named = source.others.iter().filter(|topic| {
         *topic != HIDDEN_TOPICS && case.names(topic) && !contains_topic(case.mirrors, topic)
     });
-    let hidden = (source.survey.hidden_count > Some(source.survey.hidden.len())).then(|| {
+    let link = case.state.sections.mirrors.links.get(case.link);
+    let mut patterns = link.into_iter().flat_map(|link| &link.spec.topics);
+    // A link that has a mirror for each of its names wants no other topic.
+    let may_match = patterns.any(|one| !case.state.sections.mirrors.topics.contains_key(one));
+    let hidden = (may_match && source.survey.hidden_count > Some(source.survey.hidden.len())).then(|| {
         let text = "an ACL at the source hides topics from the link's user, and those that match stay behind";
         Finding::new(Code::HiddenTopics, (Subject::Link, case.link), Effect::Unknown, text.to_owned())
+            .when(!case.mirrors.is_empty(), |one| one.refuses(Step::Promote).refuses(Step::Failover))
     });
     named
         .filter_map(|topic| without_mirror(case, topic))
@@ -104,9 +109,14 @@ pub(super) fn without_mirror(case: &Case<'_>, topic: &str) -> Option<Finding> {
                 Code::NotCopied,
                 format!("topic {topic:?} of the source is not copied: {why}"),
             )
-            .refuses(Step::Promote),
+            .refuses(Step::Promote)
+            .refuses(Step::Failover),
         ),
-        None => Some(about(Code::NoMirrorYet, not_mirrored_yet(topic)).delays(Step::Promote)),
+        None => Some(
+            about(Code::NoMirrorYet, not_mirrored_yet(topic))
+                .delays(Step::Promote)
+                .refuses(Step::Failover),
+        ),
     }
 }
 
@@ -131,7 +141,7 @@ pub(super) fn hidden_records(case: &Case<'_>, source: &SourceFacts<'_>) -> Vec<F
                 "the source holds {count} record(s) of {name}/{index} from offset {shown} that it does not show yet, with {in_sync} of {replicas} replicas in sync"
             );
             let finding = about(Effect::Loses, text).way_on("bring its replicas back, or lower min.insync.replicas there");
-            Some(finding.delays(Step::Promote).in_health())
+            Some(finding.delays(Step::Promote).refuses(Step::Failover).in_health())
         })
     });
     findings.collect()

@@ -100,11 +100,14 @@ fn passes(finding: &Finding, step: Step, flag: Flag) -> bool {
         abandon_groups: given(Flag::AbandonGroup, "n*"),
         abandon_topics: given(Flag::AbandonTopic, "n*"),
         accept_aborted: flag == Flag::AcceptAborted,
+        keep_groups: given(Flag::KeepGroup, "n*"),
         ignore: moving.ignore.clone(),
         ..Default::default()
     };
     let failover = v1::FailOverMirrorsRequest {
         force: flag == Flag::Force,
+        keep_groups: promotion.keep_groups.clone(),
+        ignore: moving.ignore.clone(),
         ..Default::default()
     };
     let ask = match step {
@@ -122,13 +125,14 @@ fn passes(finding: &Finding, step: Step, flag: Flag) -> bool {
 
 #[test]
 fn each_code_stops_the_steps_of_its_row_and_yields_only_to_its_flag() {
-    use Flag::{AbandonGroup, AbandonTopic, AcceptAborted, Force, Ignore, Overwrite};
+    use Flag::{AbandonGroup, AbandonTopic, AcceptAborted, Force, Ignore, KeepGroup, Overwrite};
     let flags = [
         AbandonGroup,
         AbandonTopic,
         AcceptAborted,
         Force,
         Ignore,
+        KeepGroup,
         Overwrite,
     ];
     for &code in Code::ALL {
@@ -143,7 +147,10 @@ fn each_code_stops_the_steps_of_its_row_and_yields_only_to_its_flag() {
                 "{code:?}"
             );
             for flag in flags {
-                let expected = own.is_none_or(|own| own == flag);
+                // A group that stays at the source needs no position here.
+                let is_abandoned =
+                    (own, flag, step) == (Some(KeepGroup), AbandonGroup, Step::Promote);
+                let expected = own.is_none_or(|own| own == flag) || is_abandoned;
                 assert_eq!(
                     passes(&finding, step, flag),
                     expected,
@@ -171,7 +178,7 @@ fn the_released_codes_stay() {
         [Step::MoveGroup, Step::Promote].map(|step| Code::ignorable(step).join(" ")),
         [
             "halted hidden-offsets queue-settings suspect",
-            "hidden-records queue-settings"
+            "hidden-records hidden-topics queue-settings schemas"
         ]
     );
 }

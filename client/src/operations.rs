@@ -93,6 +93,43 @@ impl Admin {
         self.client.ask_with(request, policy).await
     }
 
+    /// Lets Raft groups whose suspect replicas wait for some nodes elect a leader without them, or lists those groups.
+    /// Acknowledged messages that only those nodes have are lost.
+    ///
+    /// # Errors
+    /// `CONFIRMATION_REQUIRED` if the request is no dry run and names no Raft group, or one of the [common
+    /// errors](ClientError#common-errors). Repeating the call is safe.
+    pub async fn elect_without(
+        &self,
+        request: v1::ElectWithoutRequest,
+    ) -> Result<v1::ElectWithoutResponse, ClientError> {
+        self.client.ask(request).await
+    }
+
+    /// Deletes entries of a node's quarantine, which [`Admin::describe_node`] lists.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if the node has no such entry, or one of the [common errors](ClientError#common-errors).
+    pub async fn remove_quarantined(&self, node: u64, names: &[String]) -> Result<(), ClientError> {
+        let request = v1::RemoveQuarantinedRequest {
+            node_id: node,
+            names: names.to_vec(),
+        };
+        self.client.ask(request).await.map(|_| ())
+    }
+
+    /// Ends the doubt after a jump of the cluster's time, or shows it. All that has expired by the accepted time is deleted.
+    ///
+    /// # Errors
+    /// `CONFIRMATION_REQUIRED` if the request is no dry run and has no time, or one of the [common
+    /// errors](ClientError#common-errors). Repeating the call is safe.
+    pub async fn accept_time(
+        &self,
+        request: v1::AcceptTimeRequest,
+    ) -> Result<v1::AcceptTimeResponse, ClientError> {
+        self.client.ask(request).await
+    }
+
     /// The replica moves that would even out nodes and racks. Nothing is changed.
     ///
     /// # Errors

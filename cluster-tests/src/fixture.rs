@@ -127,7 +127,7 @@ pub fn copy_data_dir(from: &Path, data_dir: &Path) {
             fs::remove_dir_all(dir).expect("a copy of ours");
         }
     }
-    for name in ["lock", "reserve"] {
+    for name in ["lock", "reserve", "expiry-time"] {
         let _ = fs::remove_file(data_dir.join(name));
     }
     // Without a power loss the segments have all that is in the write-ahead log, which has a fixture of its own. Its headers stay.

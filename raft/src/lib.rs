@@ -30,7 +30,7 @@ pub mod timers;
 
 // Paths of earlier releases.
 #[doc(hidden)]
-pub use datadir::{identity, quarantine, version_mark};
+pub use datadir::{expiry_time, identity, quarantine, version_mark};
 #[doc(hidden)]
 pub mod restored {
     pub use crate::datadir::restored::has_lost_meta;

@@ -164,6 +164,9 @@ pub enum Bug {
     /// A leadership transfer does not tell a restarted target that its log matches.
     #[doc(hidden)]
     TransferSkipsHeartbeat,
+    /// Suspect replicas elect the longest log among the voters that are up.
+    #[doc(hidden)]
+    SuspectsSkipAbsentVoter,
 }
 
 #[cfg(debug_assertions)]

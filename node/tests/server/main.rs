@@ -9,6 +9,7 @@ mod access;
 mod cluster;
 mod console;
 mod deadlines;
+mod doubts;
 mod history;
 mod kafka;
 mod layering;

@@ -251,6 +251,38 @@ impl Nodes {
         assert_eq!(results[0].reason, "");
     }
 
+    /// Runs a command at the first node that runs. Returns its exit status and all that it wrote.
+    fn imprint(&self, arguments: &str) -> (i32, String) {
+        let node = self.running.values().next().expect("one runs");
+        super::doubts::imprint(node, arguments)
+    }
+
+    /// Has messages stay for a week, writes one to each partition, and waits until every node has saved its time.
+    async fn keep_for_a_week(&mut self) {
+        let week = [("retention_ms".to_owned(), "7d".to_owned())];
+        let admin = self.client.admin();
+        let updated = admin.update_topic(TOPIC, week.into(), Vec::new()).await;
+        updated.expect("updated");
+        self.append().await;
+        let has_saved = |config: &NodeConfig| config.data_dir.join("expiry-time").exists();
+        eventually!("the time is saved", self.configs.iter().all(has_saved)).await;
+    }
+
+    fn doubted_days(&self) -> Vec<Option<i64>> {
+        let doubted = |node: &RunningNode| {
+            let now = node.core().parts.room.clock()?.steady.lock().last()?;
+            Some((now.doubted_us.cast_signed() + DAY_US / 2) / DAY_US)
+        };
+        self.running.values().map(doubted).collect()
+    }
+
+    async fn wait_doubted(&self, days: i64) {
+        eventually!("the doubt", self.doubted_days(), |all| {
+            all.iter().all(|doubted| *doubted == Some(days))
+        })
+        .await;
+    }
+
     async fn groups(&self) -> Option<usize> {
         Some(self.client.groups().list().await.ok()?.len())
     }
@@ -417,4 +449,58 @@ async fn a_single_node_follows_a_jump_of_its_clock_at_double_speed() {
     nodes.wait_all_expired().await;
     assert!(written.elapsed() > RETENTION / 4);
     nodes.wait_same_files(<[String]>::is_empty).await;
+}
+
+/// A node expires nothing in its first minute, so this takes longer than that.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_with_a_clock_a_year_ahead_deletes_nothing_until_an_operator_accepts_it() {
+    let mut nodes = Nodes::start(&[0]).await;
+    nodes.keep_for_a_week().await;
+    nodes.clocks[0].0.store(365, Ordering::Relaxed);
+    // The second start finds timestamps of the wrong clock in the controller's log.
+    for _ in 0..2 {
+        nodes.stop([0]).await;
+        nodes.run([0]).await;
+        nodes.wait_doubted(365).await;
+    }
+    sleep(Duration::from_secs(63)).await;
+    assert_eq!(nodes.kept().await, Some(1));
+    let (_, health) = nodes.imprint("cluster health");
+    assert!(health.contains("node 1 doubts the last 364d"), "{health}");
+    let (status, said) = nodes.imprint("cluster accept-time");
+    assert!(status != 0 && said.contains("--yes"), "{said}");
+    nodes.wait_doubted(365).await;
+
+    assert_eq!(nodes.imprint("cluster accept-time --yes").0, 0);
+    nodes.wait_all_expired().await;
+    assert!(!nodes.imprint("cluster health").1.contains("doubts"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_accepted_time_reaches_every_node_also_one_that_was_down() {
+    let mut nodes = Nodes::start(&[0, 0, 0]).await;
+    nodes.keep_for_a_week().await;
+    nodes.stop(0..3).await;
+    for clock in &nodes.clocks {
+        clock.0.store(30, Ordering::Relaxed);
+    }
+    nodes.run([0, 1]).await;
+    nodes.wait_doubted(30).await;
+    assert_eq!(nodes.imprint("cluster accept-time --yes").0, 0);
+    nodes.wait_doubted(0).await;
+    nodes.run([2]).await;
+    nodes.wait_doubted(0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_long_stop_retention_catches_up_within_its_own_limit() {
+    let mut nodes = Nodes::start(&[0]).await;
+    nodes.append().await;
+    nodes.stop([0]).await;
+    nodes.clocks[0].0.store(365, Ordering::Relaxed);
+    nodes.run([0]).await;
+    nodes.send(0, 1).await;
+    nodes.sent += 1;
+    nodes.wait_all_expired().await;
+    nodes.wait_doubted(365).await;
 }

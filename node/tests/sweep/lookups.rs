@@ -172,8 +172,7 @@ fn by_size(limit: u64) -> Retention {
 }
 
 fn at(us: u64) -> Now {
-    let watched_us = u64::MAX;
-    Now { us, watched_us }
+    Now::at(us)
 }
 
 impl Questions {

@@ -162,9 +162,9 @@ imprint_proto::envelope! {
 }
 
 imprint_proto::envelope! {
-    /// The reply to [`GroupStateMessage`]. `open`, `suspect` and `voted_terms` have one element per requested group, in order.
+    /// The reply to [`GroupStateMessage`]. `open`, `suspect`, `voted_terms` and `log_ends` have one element per requested group, in order.
     #[derive(Clone, Debug, PartialEq)]
-    pub(crate) struct GroupStateReply: version 3, compat 0 {
+    pub(crate) struct GroupStateReply: version 4, compat 0 {
         open: Vec<bool>,
         /// Whether the replica may have lost acknowledged entries, as on a replaced volume. Older nodes omit this, and their
         /// replicas count as not suspect.
@@ -178,6 +178,13 @@ imprint_proto::envelope! {
         /// unfit replica still refuses the leadership transfer itself.
         #[since(3)]
         unfit: Vec<u64> = Vec::new(),
+        /// The term and index of the replica's last entry, or zeros. `None` while the replica is closed. Older nodes omit this,
+        /// which counts as unknown, so that a suspect replica waits for them.
+        #[since(4)]
+        log_ends: Vec<Option<(u64, u64)>> = Vec::new(),
+        /// Ids of the requested groups that this node leads. Older nodes omit this, and count as leading none.
+        #[since(4)]
+        led: Vec<u64> = Vec::new(),
     }
 }
 

@@ -147,6 +147,10 @@ impl RaftDispatcher {
         }
         group.wake_for_vote();
         let request = message.into_request(group.with_metrics(|m| m.vote));
+        if group.is_below_floor(request.last_log_id.as_ref().map(super::types::log_pos)) {
+            let reason = "this replica may have lost acknowledged entries, and votes only for the longest log";
+            return reply.error(status::NOT_READY, reason);
+        }
         if pre_vote
             && let Some(leader) = group.vote_if_leader_healthy(request.vote.leader_id.voted_for)
         {
@@ -275,6 +279,15 @@ impl RaftDispatcher {
                     })
                     .collect(),
                 voted_terms: ids.clone().map(|id| groups.voted_term(*id)).collect(),
+                log_ends: ids
+                    .clone()
+                    .map(|id| groups.log_end(*id).map(|end| (end.term, end.index)))
+                    .collect(),
+                led: ids
+                    .clone()
+                    .copied()
+                    .filter(|id| groups.get(*id).is_some_and(|group| group.is_leader()))
+                    .collect(),
                 unfit: ids
                     .copied()
                     .filter(|id| {

@@ -133,6 +133,8 @@ pub struct Group {
     pub(super) assignments: Arc<ReplicaAssignments>,
     /// The reasons, if any, why this replica must not lead.
     pub(crate) leader_eligibility: LeaderEligibility,
+    /// Only of a suspect replica.
+    pub(crate) election: parking_lot::Mutex<super::integrity::longest_log::Election>,
     /// Set when a leader's log contradicts an entry that is committed here.
     pub(crate) has_diverged: AtomicBool,
     /// Why the last repair attempt failed; empty if none did.

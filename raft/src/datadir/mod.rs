@@ -2,6 +2,7 @@
 //!
 //! `docs/on-disk.md` has the formats. This module must not know the journal, the state log or the meta store.
 
+pub mod expiry_time;
 pub mod identity;
 pub mod quarantine;
 pub mod restored;

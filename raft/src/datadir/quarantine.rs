@@ -1,12 +1,13 @@
 //! `quarantine/` of a data directory: what a start set aside because it could not be used, for a person to look at.
 //!
 //! * Nothing is deleted in place: it is moved or copied here, under a name that begins with the date and says what it was.
-//! * Nothing here is deleted before [`KEEP_DAYS`] have passed since that date, however much it is: there is a loud warning
+//! * What may be the last copy of acknowledged messages [stays](Kept) until an operator removes it. Its name says so.
+//! * Nothing else is deleted before [`KEEP_DAYS`] have passed since that date, however much it is: there is a loud warning
 //!   instead. The date is in the name because moving a directory doesn't change the one that the file system keeps.
-//! * A name without a date, left by an older version or a person, gets today's.
+//! * A name without a date, left by an older version or a person, gets today's if it is to expire.
 //! * Names are never used twice at a time, so nothing set aside is replaced.
 //!
-//! It must not know what is kept here.
+//! It knows the entries only by their names.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,6 +27,19 @@ const MAX_REMOVED: usize = 1_000;
 /// Files counted at one look.
 const MAX_COUNTED: usize = 100_000;
 
+const LOST: &str = "-cut-by-leader-";
+const TORN_TAIL: &str = "-torn-tail-";
+const IN_DOUBT: &str = "-in-doubt-";
+/// An entry with one of these in its name never expires.
+const KEPT: [&str; 6] = [
+    LOST,
+    IN_DOUBT,
+    "-given-up-",
+    "-unknown-to-state-log",
+    "-of-earlier-replica",
+    "-unknown-groups",
+];
+
 const SECOND_US: u64 = 1_000_000;
 const DAY_SECONDS: u64 = 24 * 60 * 60;
 /// Length of `20250131T235959Z`.
@@ -37,6 +51,26 @@ pub struct Quarantine<'a> {
     disk: &'a dyn Disk,
     dir: PathBuf,
     now_us: Option<u64>,
+}
+
+/// An entry that never expires.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Kept {
+    pub name: String,
+    pub bytes: u64,
+    /// The Raft group that it is from.
+    pub group: Option<u64>,
+    /// It has committed entries that the Raft group has lost. Otherwise it may have some, or an operator gave them up.
+    pub is_lost: bool,
+}
+
+/// Whether an entry of this name stays until an operator removes it.
+pub fn is_kept(name: &str) -> bool {
+    KEPT.iter().any(|part| name.contains(part))
+}
+
+fn group_of(name: &str) -> Option<u64> {
+    name.split_once("-group-")?.1.get(..20)?.parse().ok()
 }
 
 /// What a look found and did.
@@ -92,27 +126,71 @@ impl<'a> Quarantine<'a> {
         Ok(aside)
     }
 
-    /// Removes what has been here for long enough, and counts the rest.
-    pub fn sweep(&self) -> io::Result<Swept> {
+    fn names(&self) -> io::Result<Vec<String>> {
+        match self.disk.exists(&self.dir)? {
+            true => self.disk.list(&self.dir),
+            false => Ok(Vec::new()),
+        }
+    }
+
+    /// The entries that never expire.
+    pub fn kept(&self) -> io::Result<Vec<Kept>> {
+        let mut left = MAX_COUNTED;
+        let names = self.names()?.into_iter().filter(|name| is_kept(name));
+        let describe = |name: String| {
+            Ok(Kept {
+                bytes: bytes_below(self.disk, &self.dir.join(&name), &mut left)?,
+                group: group_of(&name),
+                is_lost: name.contains(LOST),
+                name,
+            })
+        };
+        names.map(describe).collect()
+    }
+
+    /// Removes the entries that have one of these names, durably.
+    pub fn remove(&self, names: &[String]) -> io::Result<()> {
+        for name in self.names()?.iter().filter(|name| names.contains(name)) {
+            remove(self.disk, &self.dir.join(name))?;
+            self.disk.sync_dir(&self.dir)?;
+        }
+        Ok(())
+    }
+
+    /// Renames the torn tails of these Raft groups, so that they never expire.
+    pub(crate) fn keep_torn_tails(&self, groups: &[u64]) -> io::Result<()> {
+        for name in self.names()? {
+            if name.contains(TORN_TAIL) && group_of(&name).is_some_and(|id| groups.contains(&id)) {
+                let kept = self.dir.join(name.replace(TORN_TAIL, IN_DOUBT));
+                self.disk.rename(&self.dir.join(name), &kept)?;
+                self.disk.sync_dir(&self.dir)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes what has expired by `expiry_us`, and counts the rest.
+    pub fn sweep(&self, expiry_us: u64) -> io::Result<Swept> {
         let mut swept = Swept::default();
         if !self.disk.exists(&self.dir)? {
             return Ok(swept);
         }
-        let now = self.now_us.unwrap_or(0) / SECOND_US;
+        let now = expiry_us / SECOND_US;
         let cutoff = stamp(now.saturating_sub(KEEP_DAYS * DAY_SECONDS));
         let mut left = MAX_COUNTED;
         for name in self.disk.list(&self.dir)? {
             let path = self.dir.join(&name);
             let date = date_of(&name);
             let is_old = date.is_some_and(|date| date < cutoff.as_str());
-            if is_old && swept.removed < MAX_REMOVED {
+            let expires = !is_kept(&name);
+            if expires && is_old && swept.removed < MAX_REMOVED {
                 remove(self.disk, &path)?;
                 swept.removed += 1;
                 continue;
             }
             swept.kept += 1;
             swept.kept_bytes += bytes_below(self.disk, &path, &mut left)?;
-            if date.is_none() && self.now_us.is_some() {
+            if expires && date.is_none() && self.now_us.is_some() {
                 let dated = self.place(&name)?;
                 self.disk.rename(&path, &dated)?;
             }
@@ -123,10 +201,10 @@ impl<'a> Quarantine<'a> {
 }
 
 /// A look at a data directory's quarantine, with what there is to say about it in the log. Blocks.
-pub fn look_after(io: &Io, data: &Path) {
+pub fn look_after(io: &Io, data: &Path, expiry_us: u64) {
     let quarantine = Quarantine::new(io.disk.as_ref(), data, io.clock.now_micros());
     let dir = quarantine.dir.display();
-    match quarantine.sweep() {
+    match quarantine.sweep(expiry_us) {
         Ok(swept) => {
             if swept.removed > 0 {
                 tracing::info!(%dir, removed = swept.removed, "removed from quarantine after {KEEP_DAYS} days");
@@ -134,7 +212,7 @@ pub fn look_after(io: &Io, data: &Path) {
             if swept.kept_bytes > WARN_BYTES {
                 tracing::warn!(
                     %dir, entries = swept.kept, bytes = swept.kept_bytes, warn_above = WARN_BYTES,
-                    "the quarantine is large; entries are kept for {KEEP_DAYS} days: inspect them and free disk space"
+                    "the quarantine is large; entries are kept for at least {KEEP_DAYS} days: inspect them and free disk space"
                 );
             }
         }
@@ -199,6 +277,10 @@ mod tests {
         Quarantine::new(disk, data(), START_US + days * DAY_US)
     }
 
+    fn sweep(disk: &SimDisk, days: u64) -> Swept {
+        at(disk, days).sweep(START_US + days * DAY_US).unwrap()
+    }
+
     fn file(disk: &SimDisk, path: &Path) {
         disk.create_dir_all(path.parent().unwrap()).unwrap();
         let file = disk.open(path, OpenMode::Truncate).unwrap();
@@ -234,9 +316,9 @@ mod tests {
                 kept: 1,
                 kept_bytes: 100,
             };
-            assert_eq!(at(&disk, days).sweep().unwrap(), kept, "after {days} days");
+            assert_eq!(sweep(&disk, days), kept, "after {days} days");
         }
-        assert_eq!(at(&disk, 8).sweep().unwrap().removed, 1);
+        assert_eq!(sweep(&disk, 8).removed, 1);
         assert!(disk.list(&data().join(DIR_NAME)).unwrap().is_empty());
     }
 
@@ -244,9 +326,31 @@ mod tests {
     fn a_name_without_a_date_gets_one_and_then_waits_like_the_others() {
         let disk = SimDisk::new();
         file(&disk, &data().join("quarantine/000000-meta"));
-        assert_eq!(at(&disk, 100).sweep().unwrap().kept, 1);
-        assert_eq!(at(&disk, 107).sweep().unwrap().removed, 0);
-        assert_eq!(at(&disk, 108).sweep().unwrap().removed, 1);
+        assert_eq!(sweep(&disk, 100).kept, 1);
+        assert_eq!(sweep(&disk, 107).removed, 0);
+        assert_eq!(sweep(&disk, 108).removed, 1);
+    }
+
+    #[test]
+    fn what_may_have_been_acknowledged_stays_until_it_is_removed() {
+        let disk = SimDisk::new();
+        let name = |group: u64, why| format!("group-{group:020}-{why}-a.seg-at-0");
+        let reasons = ["cut-by-leader", "given-up", "torn-tail", "torn-tail"];
+        for (group, why) in (1..).zip(reasons) {
+            file(&disk, &at(&disk, 0).place(&name(group, why)).unwrap());
+        }
+        at(&disk, 0).keep_torn_tails(&[3]).unwrap();
+        assert_eq!(sweep(&disk, 4000).removed, 1);
+        let kept = at(&disk, 4000).kept().unwrap();
+        let found = Vec::from_iter(kept.iter().map(|it| (it.group, it.bytes, it.is_lost)));
+        let expected = [(1, true), (2, false), (3, false)];
+        assert_eq!(found, expected.map(|(id, lost)| (Some(id), 100, lost)));
+
+        file(&disk, &data().join("identity"));
+        let names = [kept[0].name.clone(), "../identity".to_owned()];
+        at(&disk, 4000).remove(&names).unwrap();
+        assert_eq!(at(&disk, 4000).kept().unwrap(), kept[1..]);
+        assert!(disk.exists(&data().join("identity")).unwrap());
     }
 
     #[test]
@@ -255,6 +359,6 @@ mod tests {
         for _ in 0..3 {
             file(&disk, &at(&disk, 0).place("a.log").unwrap());
         }
-        assert_eq!(at(&disk, 0).sweep().unwrap().kept, 3);
+        assert_eq!(sweep(&disk, 0).kept, 3);
     }
 }

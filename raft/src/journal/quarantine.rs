@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use crate::disk::{self, Disk, DiskFile, OpenMode, ReadAheadBuffer};
 
-/// Why bytes were quarantined. It becomes part of the file name.
+/// Why bytes were quarantined. It becomes part of the file name, which decides whether the file expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum QuarantineReason {
     /// An unfinished write at the end of the log, which was never acknowledged.
@@ -19,8 +19,10 @@ pub(crate) enum QuarantineReason {
     Foreign,
     /// Data after the point of an interrupted truncation.
     InterruptedTruncation,
-    /// A tail that was truncated on the leader's authority.
+    /// Committed entries that the leader lacks. This may be their last copy.
     TruncatedByLeader,
+    /// A damaged tail that the leader lacks, and that was not committed.
+    Uncommitted,
     /// Segments dropped for a snapshot, because all peers have trimmed the missing range.
     BelowLogStart,
     /// Data that was given up, because no replica has an intact copy.
@@ -35,6 +37,7 @@ impl fmt::Display for QuarantineReason {
             Self::Foreign => "foreign",
             Self::InterruptedTruncation => "cut-begun",
             Self::TruncatedByLeader => "cut-by-leader",
+            Self::Uncommitted => "uncommitted",
             Self::BelowLogStart => "below-start",
             Self::AbandonedByOperator => "given-up",
         })

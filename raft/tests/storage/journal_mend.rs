@@ -528,7 +528,7 @@ fn a_leaders_word_takes_the_tail_back_and_the_bytes_are_set_aside() {
     assert_eq!(storage.journal.next_offset(), end);
     let after = read_all(&storage.journal);
     assert_eq!(after[..], before[..after.len()]);
-    assert!(in_quarantine(&pair.disk)[0].contains("-cut-by-leader-"));
+    assert!(in_quarantine(&pair.disk)[0].contains("-uncommitted-"));
     let next = storage.journal.last().unwrap().index + 1;
     append_ok(
         &storage.journal,

@@ -159,6 +159,10 @@ macro_rules! with_calls {
                     { checked_replication_status, needs OBSERVER, waits LONG }
                 describe_node(DescribeNodeRequest) -> NodeDescription
                     { describe_node, needs [(Describe, Cluster), (DescribeConfigs, Cluster)] }
+                elect_without(ElectWithoutRequest) -> ElectWithoutResponse { operations.elect_without, needs OPERATOR, audit whole(r) }
+                remove_quarantined(RemoveQuarantinedRequest) -> RemoveQuarantinedResponse
+                    { operations.remove_quarantined, needs OPERATOR, audit whole(r) }
+                accept_time(AcceptTimeRequest) -> AcceptTimeResponse { operations.accept_time, needs OPERATOR, audit whole(r) }
                 get_tiering(GetTieringRequest) -> TieringStatus { admin.get_tiering, needs OBSERVER }
                 // A URL that is refused may hold a password.
                 set_tiering(SetTieringRequest) -> TieringStatus

@@ -1,6 +1,7 @@
 //! The current failures of this node's background duties, for requests, health and metrics. They are in memory.
 
 mod deletion_log;
+mod quarantine;
 mod unconfirmed;
 
 pub(crate) use deletion_log::Deletion;
@@ -64,6 +65,7 @@ pub(crate) struct Board {
     pub excess: Mutex<Vec<String>>,
     pub unconfirmed: unconfirmed::Unconfirmed,
     pub deleted: deletion_log::DeletionLog,
+    pub quarantine: quarantine::KeptEntries,
 }
 
 impl Board {

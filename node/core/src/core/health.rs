@@ -1,6 +1,7 @@
 //! Readiness of this node, and the cluster status as this node sees it.
 
 pub(super) mod capacity;
+mod doubts;
 mod mirrors;
 mod queues;
 mod tiering;
@@ -198,16 +199,14 @@ impl Health {
     /// What an operator should know of this node though the cluster works.
     pub(super) fn problems(&self) -> Vec<String> {
         let down = self.node.replicas.down();
-        let mut problems: Vec<String> = down
-            .iter()
-            .map(|down| {
-                let mut why = join(&down.damage);
-                if !why.is_empty() {
-                    why.push_str("; ");
-                }
-                format!("{} is closed: {why}{}", self.named(down.group), down.state)
-            })
-            .collect();
+        let mut problems = self.possible_losses();
+        problems.extend(down.iter().map(|down| {
+            let mut why = join(&down.damage);
+            if !why.is_empty() {
+                why.push_str("; ");
+            }
+            format!("{} is closed: {why}{}", self.named(down.group), down.state)
+        }));
         let state = self.node.controller();
         problems.extend(self.clock.iter().flat_map(|clock| clock.problems()));
         problems.extend(

@@ -166,7 +166,8 @@ impl Core {
         let control = Control::new(&parts, &node, &router);
         let disks = DiskGuard::new(&parts, &node);
         let produce = Produce::new(&parts, &node, &router, &control, &disks);
-        let retention = Arc::new(RetentionState::default());
+        let steady = parts.room.clock().map(|clock| Arc::clone(&clock.steady));
+        let retention = Arc::new(RetentionState::new(steady.unwrap_or_default()));
         let compaction = Arc::new(Board::new(settings));
         let health = Health::new(&parts, &node, &control, &disks, &compaction);
         let fetch = Fetch::new(&parts, &node, &router, &control);

@@ -50,7 +50,7 @@ impl Adoption {
                 let age_us = span_us.unwrap_or(IDLE_SEGMENT_SPAN_US).min(max_us);
                 let now = core.retention.now(core.parts.clock.as_ref());
                 let stamp = self.first_stamp(replica, base).await?;
-                stamp.is_some_and(|stamp_us| stamp_us.saturating_add(age_us) <= now.us)
+                stamp.is_some_and(|stamp_us| stamp_us.saturating_add(age_us) <= now.for_age(age_us))
             }
         };
         if is_roll_due && is_wanted() {

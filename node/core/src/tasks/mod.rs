@@ -8,9 +8,11 @@ mod compaction;
 mod compression;
 pub mod disk_monitor;
 mod excess;
+mod expiry_time;
 mod leadership;
 mod membership;
 mod patrol;
+mod quarantine;
 pub mod reconciler;
 pub mod retention;
 pub mod tiering;
@@ -34,6 +36,8 @@ pub fn of_node(monitor: Monitor, groups: &Arc<Groups>) -> Vec<BoxFuture<'static,
         Box::pin(monitor.run()),
         Box::pin(stalls::watch(Arc::clone(&core))),
         Box::pin(leadership::run(Arc::clone(&core))),
+        Box::pin(quarantine::run(Arc::clone(&core), io.clone(), dir.clone())),
+        Box::pin(expiry_time::run(Arc::clone(&core), io.clone(), dir.clone())),
         Box::pin(tiering::run(Arc::clone(&core), Arc::clone(groups), io, dir)),
         Box::pin(compression::run(Arc::clone(&core))),
         Box::pin(Arc::clone(&core.mirrors).run()),

@@ -35,22 +35,18 @@ use crate::{
     version::{self, VersionBoard},
 };
 use futures_util::future::BoxFuture;
-pub(crate) use imprint_raft::disk::offloaded;
 use imprint_raft::{
     bucket::Bucket,
     consensus::{Groups, GroupsConfig, NewGroupsError, RaftDispatcher, ScrubConfig},
     disk::Io,
     meta::{MetaError, MetaStore, SledMeta},
-    quarantine,
     rpc::{Hello, HelloSource, PeerTable, Refusal, RpcServer, TableParts},
     seams::{Entropy, Net},
 };
 use listeners::{Bound, bind_kafka, bind_registry, closed, serve_clients};
 use std::{
     io,
-    path::PathBuf,
     sync::{Arc, OnceLock, Weak},
-    time::Duration,
 };
 use storage::Storage;
 pub use storage::StorageError;
@@ -76,21 +72,6 @@ pub type OpenMeta = fn(&std::path::Path) -> Result<Arc<dyn MetaStore>, MetaError
 /// sled, in the data directory.
 pub fn open_sled(data_dir: &std::path::Path) -> Result<Arc<dyn MetaStore>, MetaError> {
     Ok(Arc::new(SledMeta::open(data_dir)?))
-}
-
-/// Between two looks at the quarantine.
-const QUARANTINE_EVERY: Duration = Duration::from_secs(24 * 60 * 60);
-
-/// Removes what has been set aside for long enough, and warns if it is much; now and every day.
-async fn look_after_quarantine(io: Io, data: PathBuf) {
-    loop {
-        let (look_io, look_data) = (io.clone(), data.clone());
-        let looked = offloaded(&io, move || quarantine::look_after(&look_io, &look_data)).await;
-        if let Err(error) = looked {
-            tracing::warn!(%error, "could not scan the quarantine");
-        }
-        tokio::time::sleep(QUARANTINE_EVERY).await;
-    }
 }
 
 /// Why a node did not start, or could not go on.
@@ -204,6 +185,9 @@ impl Node {
         seams.net = tls.peer_net(seams.net);
         let clock = prepare_io(&config, &settings, &mut seams);
         let storage = Storage::open(&config, &seams).await?;
+        if let Some(saved_us) = storage.expiry_time_us {
+            clock.steady.lock().resume(saved_us);
+        }
         let bound = Bound::listen(&config, seams.net.as_ref()).await?;
         let kafka_endpoints = bind_kafka(&settings, seams.net.as_ref()).await?;
         let advertised =
@@ -491,10 +475,6 @@ fn spawn_tasks(
     if let Some(provider) = core.node.access.oidc.clone() {
         background.spawn(provider.follow_keys(seams.io.clone()));
     }
-    background.spawn(look_after_quarantine(
-        seams.io.clone(),
-        config.data_dir.clone(),
-    ));
     background
 }
 

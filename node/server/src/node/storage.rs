@@ -80,6 +80,8 @@ pub(super) struct Storage {
     pub maybe_restored: bool,
     /// The time of the first start after a recent restore.
     pub restored_us: Option<u64>,
+    /// How far the time by which data expires had come in the last run.
+    pub expiry_time_us: Option<u64>,
     /// It was restored, and the controller may not have paused tiering yet.
     pub holds_tiering: bool,
     /// The logical version that the directory is of.
@@ -255,6 +257,7 @@ fn open(
         meta: meta_store(io, dir, open_meta)?,
         maybe_restored,
         restored_us,
+        expiry_time_us: imprint_raft::expiry_time::load(disk, dir),
         holds_tiering,
         mark: Mark::default(),
         floors,

@@ -33,7 +33,9 @@ pub(super) async fn run(context: &Context) -> Result<(), CliError> {
         // The other checks report nodes that don't answer.
         _ => v1::ReplicationStatus::default(),
     };
-    problems.extend(survey.problems);
+    let mut of_others = survey.problems;
+    of_others.retain(|problem| !problems.contains(problem));
+    problems.extend(of_others);
     let mut warnings = survey.warnings;
     warnings.retain(|warning| !problems.contains(warning));
     // Listing topics needs a controller, and its absence is already reported.

@@ -1,5 +1,6 @@
 //! `imprint cluster`.
 
+mod doubts;
 pub(super) mod features;
 pub(super) mod health;
 pub(super) mod ready;
@@ -31,6 +32,12 @@ pub enum ClusterCommand {
     Moves(crate::cli::moves::MovesArgs),
     /// Make a stopped node a new cluster of one, after the majority is lost for good; may lose acknowledged messages
     Recover(crate::cli::recover::RecoverArgs),
+    /// Let partitions and the controller elect a leader without the nodes that their suspect replicas wait for; may lose acknowledged messages
+    ElectWithout(doubts::ElectWithoutArgs),
+    /// List or remove the quarantined files that may have the last copy of messages
+    Quarantine(doubts::QuarantineArgs),
+    /// Confirm the cluster's time after a long stop or a jump of the clocks; deletes all that has expired by then
+    AcceptTime(doubts::Confirmation),
     /// Give all topics the replication factors that they had before `imprint cluster recover`
     RestoreReplication(crate::cli::moves::LongArgs),
     /// Move replicas to even out nodes and racks; `imprint cluster moves` throttles and cancels
@@ -54,6 +61,9 @@ pub async fn run(context: &Context, command: ClusterCommand) -> Result<(), CliEr
         }
         ClusterCommand::Moves(args) => super::moves::run_cluster(context, args).await,
         ClusterCommand::Recover(args) => super::recover::run(context, args).await,
+        ClusterCommand::ElectWithout(args) => doubts::elect_without(context, args).await,
+        ClusterCommand::Quarantine(args) => doubts::quarantine(context, args).await,
+        ClusterCommand::AcceptTime(args) => doubts::accept_time(context, args).await,
         ClusterCommand::RestoreReplication(long) => super::moves::restore(context, long).await,
         ClusterCommand::Rebalance(args) => super::moves::rebalance(context, args).await,
         ClusterCommand::Tiering(args) => tiering::run(context, args).await,

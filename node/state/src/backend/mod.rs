@@ -520,6 +520,12 @@ pub trait Replicas: Send + Sync {
     fn hanging_call(&self, _group: GroupId) -> Option<String> {
         None
     }
+    /// The Raft groups that have no leader because a suspect replica here waits, each with the nodes that it waits for.
+    fn awaited_voters(&self) -> BTreeMap<u64, std::collections::BTreeSet<NodeId>> {
+        BTreeMap::new()
+    }
+    /// Lets that replica elect a leader without these nodes.
+    fn waive_voters(&self, _group: GroupId, _nodes: &std::collections::BTreeSet<NodeId>) {}
     /// Closes a replica, if it is open, and removes what it stored.
     async fn remove(&self, group: GroupId) -> Result<(), ReplicaError>;
 }

@@ -9,15 +9,18 @@
 //! | the median, from readings here or from a peer that has enough of them | the median | the median |
 //! | too few readings, or too few that agree | [`estimate::best_guess`] | paused |
 //! | no ping from a majority since start-up | writes wait | paused |
+//!
+//! Expiry follows the median through a [`SteadyClock`]. Pings carry that too, so a node that was down for long believes its peers.
 
 mod estimate;
 mod report;
 
 pub use report::ClockCollector;
 
+use crate::retention::{Now, SteadyClock};
 use imprint_proto::ids::NodeId;
 use imprint_raft::seams::Clock;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use std::{
     collections::BTreeMap,
     sync::{
@@ -34,6 +37,8 @@ pub struct Reading {
     pub local_us: Option<u64>,
     /// The median of the readings that the sender has itself; never one it was told, so no value circulates.
     pub median_us: Option<u64>,
+    /// How far the time by which the sender expires data has come; 0 if it has none yet.
+    pub expiry_us: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -45,6 +50,8 @@ pub struct ClusterClock {
     peers: RwLock<BTreeMap<NodeId, (Reading, Instant)>>,
     /// The newest timestamp in the logs that were opened here.
     newest_stamp_us: AtomicU64,
+    /// The time by which data expires.
+    pub steady: Arc<Mutex<SteadyClock>>,
 }
 
 /// All known clocks at one moment.
@@ -64,6 +71,7 @@ impl ClusterClock {
             local,
             peers: RwLock::default(),
             newest_stamp_us: AtomicU64::new(0),
+            steady: Arc::default(),
         }
     }
 
@@ -80,11 +88,24 @@ impl ClusterClock {
         Reading {
             local_us: Some(view.local),
             median_us: view.median,
+            expiry_us: Some(self.steady.lock().reached_us()),
         }
     }
 
     pub fn record(&self, from: NodeId, reading: Reading) {
+        // An earlier release expires by the median. This comes first, since the reading may complete a majority.
+        if let Some(us) = reading.expiry_us.or(reading.median_us) {
+            self.steady.lock().vouch(us);
+        }
         self.peers.write().insert(from, (reading, Instant::now()));
+    }
+
+    /// Believes that the time `us` has come, and returns the outcome. `None` while no majority agrees on a time.
+    pub fn accept(&self, us: u64) -> Option<Now> {
+        let agreed = self.expiry_micros()?;
+        let mut steady = self.steady.lock();
+        steady.vouch(us);
+        Some(steady.look(agreed, Instant::now()))
     }
 
     fn view(&self) -> View {
@@ -138,6 +159,7 @@ impl Clock for ClusterClock {
 
     fn observe_stamp(&self, stamp_us: u64) {
         self.newest_stamp_us.fetch_max(stamp_us, Ordering::Relaxed);
+        self.steady.lock().observe_stamp(stamp_us);
     }
 }
 

@@ -45,6 +45,17 @@ impl ClusterClock {
         skewed.chain(paused).collect()
     }
 
+    /// A sentence if expiry lags behind the cluster's time.
+    pub fn doubt(&self) -> Option<String> {
+        let now = self.steady.lock().last().filter(|now| now.is_doubted())?;
+        Some(format!(
+            "node {} doubts the last {} of the cluster's time, so data expires late: the clock jumped ahead, or the cluster was \
+             stopped; correct the clocks, or if they are right run `imprint cluster accept-time`",
+            self.node,
+            format::duration(now.doubted_us)
+        ))
+    }
+
     /// Logs whenever the number of problems changes. Never returns.
     pub async fn log_problems(self: Arc<Self>) {
         let mut logged = 0;
@@ -71,6 +82,10 @@ impl Collector for ClockCollector {
         let help = "1 if the clocks of a majority agree; nothing expires while it is 0";
         let agreed = ConstGauge::new(i64::from(self.0.expiry_micros().is_some()));
         single(&mut encoder, "clock_agreed", help, &agreed)?;
+        let help = "How far the time by which data expires is behind the cluster's time";
+        let doubted_us = self.0.steady.lock().last().map_or(0, |now| now.doubted_us);
+        let doubted = ConstGauge::new(doubted_us as f64 / 1e6);
+        single(&mut encoder, "clock_doubted_seconds", help, &doubted)?;
         let help = "How far a node's clock is ahead of the cluster's time";
         let offsets = self.0.offsets_us().into_iter();
         let offsets = offsets.map(|(node, us)| ([("node", node.to_string())], us as f64 / 1e6));

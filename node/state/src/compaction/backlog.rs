@@ -102,10 +102,7 @@ mod tests {
             ..Manifest::default()
         };
         let topic = TopicSettings::of(&[(setting.0.into(), setting.1.into())].into());
-        let now = Now {
-            us: 60 * SECOND,
-            watched_us: u64::MAX,
-        };
+        let now = Now::at(60 * SECOND);
         Backlog::of(&manifest.into(), &topic, now)
     }
 

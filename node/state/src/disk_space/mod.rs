@@ -181,7 +181,7 @@ impl NodeRoom {
 envelope! {
     /// What a node says of its disk, and of the logical versions that it runs, with each ping.
     #[derive(Debug, Clone, PartialEq)]
-    pub struct RoomNote: version 3, compat 0 {
+    pub struct RoomNote: version 4, compat 0 {
         level: u8,
         free_bytes: u64,
         total_bytes: u64,
@@ -208,6 +208,9 @@ envelope! {
         /// Why the disk is full although bytes are free. 0: it is not, or the sender is an old node.
         #[since(3)]
         shortage: u8 = 0,
+        /// How far the time by which the sender expires data has come, or 0. `None`: an old node, whose median counts instead.
+        #[since(4)]
+        expiry_clock_us: Option<u64> = None,
     }
 }
 
@@ -409,6 +412,7 @@ impl RoomBoard {
             shortage: shortage.map_or(0, |shortage| shortage as u8),
             clock_us: time.local_us,
             median_clock_us: time.median_us,
+            expiry_clock_us: time.expiry_us,
             level: own.level as u8,
             free_bytes: own.free_bytes,
             total_bytes: own.total_bytes,
@@ -437,6 +441,7 @@ impl RoomBoard {
             let reading = Reading {
                 local_us: note.clock_us,
                 median_us: note.median_clock_us,
+                expiry_us: note.expiry_clock_us,
             };
             clock.record(from, reading);
         }

@@ -64,6 +64,10 @@ macro_rules! with_forwarded_calls {
                     { core.describe_self(&r, context)?, rights request }
                 SyncReport = 34, sync_report(empty () => envelope SyncReport)
                     { Arc::unwrap_or_clone(core.operations.tracker.sync_report()), rights none }
+                ElectWithout = 35, elect_without(proto v1::ElectWithoutRequest => proto v1::ElectWithoutResponse)
+                    { core.operations.elect_without_here(&r), rights request }
+                RemoveQuarantined = 36, remove_quarantined(proto v1::RemoveQuarantinedRequest => proto v1::RemoveQuarantinedResponse)
+                    { Box::pin(core.operations.remove_quarantined(r, context)).await?, rights request }
                 /// Registers the caller's `NodeRecord` through any node. The reply is the controller's `Answer`.
                 Join = 40, join(raw Bytes => raw Bytes) { Box::pin(core.membership.register_for(r, context)).await?, rights none }
                 MoveProgress = 41, move_progress(empty () => proto v1::MovesStatus) { core.membership.led_moves(), rights none }

@@ -92,7 +92,8 @@ pub struct Decision {
 
 /// Whether a message of that stamp is too old.
 pub fn is_expired(stamp_us: u64, age_us: u64, now: Now) -> bool {
-    now.watched_us >= age_us.min(WATCHED_US) && stamp_us.saturating_add(age_us) < now.us
+    now.watched_us >= age_us.min(WATCHED_US)
+        && stamp_us.saturating_add(age_us) < now.for_age(age_us)
 }
 
 /// Decides. Nothing here depends on how often it is asked.
@@ -156,10 +157,11 @@ fn not_yet(
     let due = due.map(|(age_us, stamp_us)| stamp_us.saturating_add(age_us));
     if let (Some(due), Some(age_us)) = (due, retention.age_us) {
         let age = format::duration(age_us);
-        if due < now.us {
+        let now_us = now.for_age(age_us);
+        if due < now_us {
             why.push("the clock has been watched for too short a time".to_string());
         } else {
-            let left = format::duration(due - now.us);
+            let left = format::duration(due - now_us);
             why.push(format!(
                 "the segment's newest message is kept for {age}, {left} more"
             ));
@@ -183,10 +185,7 @@ mod tests {
     use proptest::prelude::*;
 
     const MB: u64 = 1_000_000;
-    const NOW: Now = Now {
-        us: 1_000 * MB,
-        watched_us: u64::MAX,
-    };
+    const NOW: Now = Now::at(1_000 * MB);
 
     /// Segments of these sizes, ten offsets each, the last one active; the last stamp of segment n
     /// is n seconds.
@@ -225,7 +224,14 @@ mod tests {
             age_us: Some(age_seconds * MB),
         };
         let us = now_seconds * MB;
-        decide_all(&[MB, MB, MB, MB], retention, Now { us, watched_us })
+        decide_all(
+            &[MB, MB, MB, MB],
+            retention,
+            Now {
+                watched_us,
+                ..Now::at(us)
+            },
+        )
     }
 
     #[test]

@@ -39,7 +39,7 @@ pub fn roll_settings(topic: &Settings, current: RollSettings) -> RollSettings {
 
 /// Batches stamped before this time are trimmed.
 fn cutoff_us(age_us: u64, now: Now) -> u64 {
-    let exact = now.us.saturating_sub(age_us);
+    let exact = now.for_age(age_us).saturating_sub(age_us);
     exact - exact % (age_us / STEPS_PER_RETENTION).max(1)
 }
 
@@ -92,9 +92,13 @@ pub(super) async fn refine(
 }
 
 fn why_not(oldest_us: u64, age_us: u64, now: Now) -> String {
-    match oldest_us.saturating_add(age_us).checked_sub(now.us) {
+    let now_us = now.for_age(age_us);
+    match oldest_us.saturating_add(age_us).checked_sub(now_us) {
         _ if now == Now::UNKNOWN => {
             "a majority of the nodes is unreachable, or their clocks don't agree".to_owned()
+        }
+        Some(_) if now.is_doubted() && now_us == now.us => {
+            "the cluster's time is in doubt: see `imprint cluster health`".to_owned()
         }
         Some(left_us) => format!(
             "the oldest message expires in {}",
@@ -116,7 +120,7 @@ mod tests {
     fn a_week_of_checks_trims_a_thousand_times_and_never_early() {
         const WEEK: u64 = 7 * 86_400_000_000;
         let checks = (WEEK..2 * WEEK).step_by(30_000_000).map(|us| {
-            let cutoff = cutoff_us(WEEK, Now { us, watched_us: us });
+            let cutoff = cutoff_us(WEEK, Now::at(us));
             assert!((WEEK..WEEK + WEEK / 1000).contains(&(us - cutoff)));
             cutoff
         });

@@ -224,6 +224,11 @@ impl RetentionState {
         let end = decision.await?.trim_upto.unwrap_or(0);
         Ok(match retention.age_us.filter(|_| rules.ages_from_us > 0) {
             Some(age_us) => {
+                // These times are not this cluster's stamps, so a steady clock proves nothing about them.
+                let now = Now {
+                    steady_us: 0,
+                    ..now
+                };
                 let has_expired = |time_us| is_expired(time_us, age_us, now);
                 self.expired_copies_end(log, end, has_expired).await
             }

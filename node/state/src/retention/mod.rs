@@ -26,7 +26,7 @@ use crate::backend::{LogOffsets, ReadError, Replica, SegmentSummary};
 use imprint_proto::ids::GroupId;
 use imprint_raft::seams::Clock;
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::{collections::HashMap, sync::Arc};
 use tokio::time::Instant;
 
 /// A check lists this many of the oldest segments. If they all go, it tries again with this many times as many.
@@ -53,7 +53,7 @@ impl Tail {
 /// What looking at partitions remembers.
 #[derive(Default)]
 pub struct RetentionState {
-    clock: Mutex<SteadyClock>,
+    clock: Arc<Mutex<SteadyClock>>,
     /// Each partition's tail at its last check. One entry for each partition led here at some time.
     #[doc(hidden)]
     pub active: Mutex<HashMap<GroupId, Tail>>,
@@ -67,6 +67,13 @@ pub struct RetentionState {
 }
 
 impl RetentionState {
+    pub fn new(clock: Arc<Mutex<SteadyClock>>) -> Self {
+        Self {
+            clock,
+            ..Self::default()
+        }
+    }
+
     /// What time it is, for deleting.
     pub fn now(&self, clock: &dyn Clock) -> Now {
         let look = |us| self.clock.lock().look(us, Instant::now());

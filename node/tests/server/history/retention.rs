@@ -256,10 +256,7 @@ async fn copies_from_kafka_exceed_a_time_limit_by_their_own_timestamps() {
             bytes: None,
             age_us: Some(days * DAY_US),
         };
-        let now = Now {
-            us: now_us,
-            watched_us: u64::MAX,
-        };
+        let now = Now::at(now_us);
         let found = state.excess_end(group, replica.as_ref(), (retention, rules), now);
         assert_eq!(found.await.unwrap(), end, "{source_id} {days}");
     }

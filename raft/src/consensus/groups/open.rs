@@ -326,6 +326,7 @@ impl Groups {
             history: history.owned_by(group),
             known_times: KnownTimes::default(),
             leader_eligibility: LeaderEligibility::default(),
+            election: Default::default(),
             has_diverged: AtomicBool::new(false),
             repair_error: parking_lot::Mutex::default(),
             replication_blocked_reason: parking_lot::Mutex::default(),

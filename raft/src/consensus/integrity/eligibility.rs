@@ -25,7 +25,7 @@ pub(crate) enum IneligibleReason {
     ReplacedVolume = 4,
     /// Its node is shutting down.
     Stopping = 8,
-    /// Its log was reset, and a voter that is not suspect may have the entries that it dropped. It may still vote.
+    /// It is suspect, and another voter has a better log. It may still vote.
     AwaitsWholeLog = 16,
 }
 

@@ -2,6 +2,7 @@
 
 pub(super) mod compare;
 pub(super) mod eligibility;
+pub(super) mod longest_log;
 mod missing_files;
 pub(super) mod reopen;
 pub(super) mod scrub;

@@ -7,15 +7,13 @@
 //!
 //! * it has applied an entry at or after its old log end, or one of a later term, whose leader has every committed
 //!   entry. A replica that lost nothing and knows its whole log to be committed needs no leader for this; or
-//! * a majority of voters is suspect. No leader could be elected then, so they vote again and the most up-to-date log
-//!   wins. They keep reporting themselves as suspect until they have caught up, so that each of them reaches the same
-//!   conclusion. A replica on a replaced volume counts towards that majority, but still does not vote.
+//! * the Raft group has no leader, and every voter has said where its log ends. The replica then takes part in
+//!   [an election of the longest log](super::longest_log).
 //!
 //! One of two voters votes and campaigns without either condition. The other has every committed entry, and takes part in every election.
 //!
 //! A replica whose log was reset to the leader's start offset is suspect too, until it reaches the leader's log end at
-//! that time and has caught up with a leader. It has surely dropped entries, so among a suspect majority it only votes, and
-//! campaigns only if all voters are suspect.
+//! that time and has caught up with a leader.
 //!
 //! The marker is removed when no replica is suspect. An unreadable marker makes every replica suspect with an unknown
 //! log end: each must hear from a leader and apply what that leader has committed. So does a damaged write-ahead log.
@@ -25,15 +23,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use imprint_proto::ids::NodeId;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 
 use super::eligibility::IneligibleReason;
+use super::longest_log::Cause;
 use crate::consensus::group::Group;
 use crate::consensus::groups::Groups;
-use crate::consensus::peer_query::ask_group_state;
 use crate::datadir::SUSPECT;
 use crate::datadir::suspect::{self as marker, SuspectTail};
 use crate::disk::{Io, offloaded};
@@ -166,6 +163,14 @@ impl RecoveryTarget {
         self.last_entry == UNKNOWN_POSITION && self.end_offset != Self::UNKNOWN.end_offset
     }
 
+    fn cause(self) -> Cause {
+        match self {
+            Self::UNKNOWN => Cause::UnknownEnd,
+            _ if self.is_of_reset() => Cause::Reset,
+            _ => Cause::FailedWrite,
+        }
+    }
+
     fn max(self, other: RecoveryTarget) -> RecoveryTarget {
         RecoveryTarget {
             end_offset: self.end_offset.max(other.end_offset),
@@ -236,37 +241,28 @@ impl Groups {
         }
     }
 
-    /// Trusts the suspect replicas that have caught up, and lets one vote again if it is one of two voters, or most of
-    /// its voters are suspect. Called periodically.
+    /// Trusts the suspect replicas that have caught up, and lets the others vote where that is safe. Called periodically.
     pub(crate) async fn review_suspect_replicas(&self) {
+        let mut in_doubt = Vec::new();
         for group in self.select(|group| self.suspect_replicas.is_suspect(group.id)) {
             let Some(tail) = self.suspect_replicas.recovery_target(group.id) else {
                 continue;
             };
-            // A replica that is opened again, as after a repair, has lost its vote again.
-            let lacks_vote = group.is_ineligible(IneligibleReason::MayHaveLostEntries);
             if group.has_recovered(tail) {
                 self.clear_suspect(&group).await;
-            } else if lacks_vote || group.is_ineligible(IneligibleReason::AwaitsWholeLog) {
-                if group.is_one_of_two_voters(tail) {
-                    group.let_vote(false);
-                } else if let (true, are_all) = self.suspect_voters(&group).await {
-                    if lacks_vote {
-                        tracing::warn!(
-                            group = group.id,
-                            "most replicas are suspect: the longest log may lead"
-                        );
-                    }
-                    group.let_vote(tail.is_of_reset() && !are_all);
-                }
+            } else if group.is_one_of_two_voters(tail) {
+                group.trust();
+            } else {
+                in_doubt.push((group, tail.cause()));
             }
         }
+        self.compare_logs(in_doubt).await;
     }
 
     async fn clear_suspect(&self, group: &Group) {
         // Through the owner, so that this can't clear a mark that the replica gets after it has closed.
         self.forget_suspect(group.owner()).await;
-        group.let_vote(false);
+        group.trust();
         tracing::info!(group = group.id, "the suspect replica has caught up");
     }
 
@@ -283,37 +279,9 @@ impl Groups {
             tracing::warn!(%error, "the marker of the failed disk could not be changed");
         }
     }
-
-    /// Whether most voters are suspect, in a joint configuration most of either set, and whether all are.
-    async fn suspect_voters(&self, group: &Group) -> (bool, bool) {
-        let configs = group.with_metrics(|m| m.membership_config.get_joint_config().clone());
-        let asks = group
-            .members()
-            .into_iter()
-            .map(|(replica, node, _)| async move {
-                (replica == group.replica || self.is_suspect_on(node, group.id).await)
-                    .then_some(replica)
-            });
-        let suspect = futures_util::future::join_all(asks).await;
-        let is_suspect = |id: &&u64| suspect.contains(&Some(**id));
-        let are_most = configs
-            .iter()
-            .any(|voters| voters.iter().filter(is_suspect).count() * 2 > voters.len());
-        (are_most, configs.iter().flatten().all(|id| is_suspect(&id)))
-    }
-
-    async fn is_suspect_on(&self, node: NodeId, group: u64) -> bool {
-        let reply = ask_group_state(&self.peers, node, vec![group]).await;
-        reply.is_some_and(|reply| reply.suspect.first() == Some(&true))
-    }
 }
 
 impl Group {
-    fn let_vote(&self, awaits_whole_log: bool) {
-        self.set_ineligible(IneligibleReason::AwaitsWholeLog, awaits_whole_log);
-        self.set_ineligible(IneligibleReason::MayHaveLostEntries, false);
-    }
-
     /// The state log keeps every membership that this replica has acknowledged. Only a reset drops some, and the controller's record
     /// must then agree.
     fn is_one_of_two_voters(&self, tail: RecoveryTarget) -> bool {

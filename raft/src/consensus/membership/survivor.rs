@@ -22,6 +22,7 @@ use crate::consensus::store::APPEND_ENTRIES_MAX_BYTES;
 use crate::consensus::types::{GroupMembership, ReplicaNode, encode_membership, from_journal};
 use crate::disk::{Io, remove_if_there};
 use crate::journal::history::index::FileIndex;
+use crate::journal::quarantine::QuarantineReason::AbandonedByOperator;
 use crate::journal::{
     ControlKind, Cut, Journal, JournalConfig, LogPos, NewEntry, ProducerState, RollSettings,
     SegmentInfo, VoteRecord, group_dir,
@@ -122,7 +123,7 @@ impl Survivor {
         let Some(upto) = manifest.last.filter(|_| self.ends_inside_history()) else {
             return Ok(());
         };
-        self.0.quarantine_after(None)?;
+        self.0.quarantine_after(AbandonedByOperator, None)?;
         let last_row_us = manifest.rows.last().map_or(0, |row| row.last_stamp_us);
         let cut = Cut {
             upto,

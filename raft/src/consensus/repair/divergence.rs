@@ -23,6 +23,7 @@ use crate::consensus::group::Group;
 use crate::consensus::groups::Groups;
 use crate::disk::offloaded;
 use crate::journal::history::{Catalog, Replace};
+use crate::journal::quarantine::QuarantineReason::TruncatedByLeader;
 use crate::journal::{LogPos, RepairBatch};
 
 impl Group {
@@ -71,7 +72,7 @@ impl Groups {
             journal.drain().await?;
             let (owner, log) = (journal.owner(), Arc::clone(journal));
             owner
-                .run_last_job(move || log.quarantine_after(last))
+                .run_last_job(move || log.quarantine_after(TruncatedByLeader, last))
                 .await?;
             self.store_leader_manifest(owner, manifest, Replace::Always)
                 .await?;

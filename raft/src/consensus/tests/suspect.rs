@@ -1,10 +1,12 @@
 //! Replicas whose disk failed, and replicas without room, on disks that fail when told to.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+
+use imprint_proto::ids::NodeId;
 
 use super::super::integrity::eligibility::IneligibleReason;
 use super::super::integrity::suspect::SuspectReplicas;
@@ -305,7 +307,7 @@ async fn a_marker_that_cannot_be_read_makes_every_group_suspect() {
 
 /// The write-ahead log's replay leaves this mark.
 #[tokio::test(start_paused = true)]
-async fn a_replica_with_an_unknown_log_end_takes_part_in_elections_only_as_one_of_two() {
+async fn a_replica_with_an_unknown_log_end_votes_without_every_voter_only_as_one_of_two() {
     for (count, is_ahead) in [(2, false), (2, true), (3, false), (3, true)] {
         let (disks, config) = (disks(), GroupsConfig::default());
         let mut cluster =
@@ -339,8 +341,9 @@ async fn a_replica_with_an_unknown_log_end_takes_part_in_elections_only_as_one_o
             }
         }
         eventually!("the marker is gone", !has_marker(&disks[&suspect])).await;
-        let kept = 1 + u64::from(is_ahead && count == 2);
-        assert_eq!(replicas[&suspect].commit_offset(), kept);
+        // Of three, the two intact ones may elect a leader before the longest log has heard from both.
+        let kept = 1 + u64::from(is_ahead && count == 2)..=1 + u64::from(is_ahead);
+        assert!(kept.contains(&replicas[&suspect].commit_offset()));
     }
 }
 
@@ -402,9 +405,7 @@ async fn without_room_anywhere_a_new_leader_finds_its_followers_and_control_entr
         .find(|(_, group)| !group.is_leader())
         .expect("two of three follow")
         .0;
-    leader(&replicas)
-        .transfer_leader(imprint_proto::ids::NodeId(other))
-        .await;
+    leader(&replicas).transfer_leader(NodeId(other)).await;
     eventually!("the other one leads", replicas[&other].is_leader()).await;
     let start = replicas[&other].trim(10, deadline()).await;
     assert_eq!(start.expect("trims go on"), 10);
@@ -422,7 +423,7 @@ async fn full_followers_accept_what_blocks_a_trim() {
     let soon = tokio::time::Instant::now() + std::time::Duration::from_millis(300);
     let late = leading.propose(batch(GROUP, b"late"), None, soon).await;
     assert!(matches!(late, Err(ProposeError::Unknown(_))), "{late:?}");
-    let short = followers().map(|(id, _)| imprint_proto::ids::NodeId(*id));
+    let short = followers().map(|(id, _)| NodeId(*id));
     gates().for_each(|gate| gate.set_short_nodes(short.clone().collect()));
     assert_eq!(leading.trim(1, deadline()).await.expect("a quorum"), 1);
 }
@@ -500,6 +501,7 @@ async fn a_suspect_majority_votes_again_after_its_replicas_were_reopened() {
         replicas.insert(id, cluster.open_on(id, GROUP).await);
     }
     let has_vote = |group: &Arc<Group>| !group.must_refuse_votes();
+    waive(&cluster, &[1, 2], 3).await;
     eventually!("both vote", replicas.values().all(has_vote)).await;
     for (id, replica) in &mut replicas {
         let groups = &cluster.nodes[id].groups;
@@ -508,6 +510,108 @@ async fn a_suspect_majority_votes_again_after_its_replicas_were_reopened() {
         *replica = groups.get(GROUP).expect("opened again");
         assert!(replica.must_refuse_votes());
     }
+    waive(&cluster, &[1, 2], 3).await;
     elected(&replicas).await;
     write(&replicas, b"after").await;
+}
+
+/// As an operator does, once these nodes say that they wait for `absent`.
+async fn waive(cluster: &TestCluster, nodes: &[u64], absent: u64) {
+    let absent = BTreeSet::from([NodeId(absent)]);
+    let awaited = BTreeMap::from([(GROUP, absent.clone())]);
+    let all = || nodes.iter().map(|id| &cluster.nodes[id].groups);
+    eventually!("they wait", all().all(|it| it.awaited_voters() == awaited)).await;
+    all().for_each(|groups| groups.waive_voters(GROUP, &absent));
+}
+
+/// Stops all nodes. Of the two that have acknowledged the second message, only `keeper` has it still. The others are suspect.
+async fn one_copy_is_left(disks: &BTreeMap<u64, SimDisk>, keeper: u64) -> (TestCluster, [u64; 2]) {
+    let (mut cluster, mut replicas) = all_hold_one(disks).await;
+    let [lagger, loser] = [keeper % 3 + 1, (keeper + 1) % 3 + 1];
+    cluster.stop(lagger).await;
+    replicas.remove(&lagger);
+    elected(&replicas).await;
+    // From here on its disk only pretends to sync.
+    disks[&loser].ignore_syncs(true);
+    write(&replicas, b"acknowledged").await;
+    eventually!("it knows", replicas[&keeper].commit_offset() == 2).await;
+    cluster.stop(keeper).await;
+    cluster.stop(loser).await;
+    disks[&loser].crash(1, Loss::DropAll);
+    disks[&loser].ignore_syncs(false);
+    for id in [lagger, loser] {
+        let path = cluster.path_of(id);
+        crate::datadir::suspect::add(&disks[&id], &path, "a test says so", &[GROUP]).unwrap();
+    }
+    (cluster, [lagger, loser])
+}
+
+async fn start(cluster: &mut TestCluster, disks: &BTreeMap<u64, SimDisk>, id: u64) -> Arc<Group> {
+    let io = io_on(&disks[&id]);
+    cluster.restart(id, GroupsConfig::default(), io).await;
+    cluster.open_on(id, GROUP).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn suspects_wait_for_the_voter_with_the_last_copy_and_elect_only_that_one() {
+    for (keeper, is_suspect) in [(1, false), (2, true), (3, false), (3, true)] {
+        let disks = disks();
+        let (mut cluster, suspects) = one_copy_is_left(&disks, keeper).await;
+        let mut replicas = BTreeMap::new();
+        for id in suspects {
+            replicas.insert(id, start(&mut cluster, &disks, id).await);
+            assert_eq!(replicas[&id].journal().next_offset(), 1);
+        }
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        assert!(!replicas.values().any(|replica| replica.is_leader()));
+        for id in suspects {
+            let awaited = cluster.nodes[&id].groups.awaited_voters();
+            assert_eq!(awaited[&GROUP], BTreeSet::from([NodeId(keeper)]));
+        }
+        if is_suspect {
+            let path = cluster.path_of(keeper);
+            crate::datadir::suspect::add(&disks[&keeper], &path, "so is it", &[GROUP]).unwrap();
+        }
+        replicas.insert(keeper, start(&mut cluster, &disks, keeper).await);
+        let is_whole = |replica: &Arc<Group>| replica.commit_offset() == 2;
+        eventually!("all have both", replicas.values().all(is_whole)).await;
+        assert!(replicas[&keeper].is_leader());
+        eventually!("no marker is left", !disks.values().any(has_marker)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waived_voter_that_returns_keeps_its_committed_entries_in_quarantine() {
+    let disks = disks();
+    let (mut cluster, suspects) = one_copy_is_left(&disks, 3).await;
+    let mut replicas = BTreeMap::new();
+    for id in suspects {
+        replicas.insert(id, start(&mut cluster, &disks, id).await);
+    }
+    waive(&cluster, &suspects, 3).await;
+    elected(&replicas).await;
+    write(&replicas, b"in its place").await;
+    start(&mut cluster, &disks, 3).await;
+    let quarantine = crate::quarantine::Quarantine::undated(&disks[&3], &cluster.path_of(3));
+    eventually!(
+        "the last copy is kept",
+        quarantine.kept().unwrap(),
+        |kept| { kept.len() == 1 && kept[0].is_lost && kept[0].group == Some(GROUP) }
+    )
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_suspect_and_one_intact_replica_go_on_once_the_third_is_waived() {
+    let disks = disks();
+    let (mut cluster, _) = all_hold_one(&disks).await;
+    let suspect = only_the_suspect(&mut cluster, &disks, 2, cut_marker).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    // Alone it lacks a majority, which no waiver gives.
+    assert!(cluster.nodes[&2].groups.awaited_voters().is_empty());
+    let replicas = BTreeMap::from([(1, start(&mut cluster, &disks, 1).await), (2, suspect)]);
+    waive(&cluster, &[2], 3).await;
+    elected(&replicas).await;
+    write(&replicas, b"goes on").await;
+    eventually!("the marker is gone", !has_marker(&disks[&2])).await;
 }

@@ -413,7 +413,11 @@ impl Rescue {
         {
             return Err(RescueError::Purged { offset, purged });
         }
-        self.quarantine_tail(offset, byte)?;
+        let reason = match self.group_state.marks.committed {
+            Some(committed) if committed.index >= index => QuarantineReason::TruncatedByLeader,
+            _ => QuarantineReason::Uncommitted,
+        };
+        self.quarantine_tail(reason, offset, byte)?;
         let cut = PendingCut {
             offset,
             whole: false,
@@ -455,7 +459,7 @@ impl Rescue {
         }
     }
 
-    fn quarantine_tail(&self, offset: u64, byte: u64) -> io::Result<()> {
+    fn quarantine_tail(&self, reason: QuarantineReason, offset: u64, byte: u64) -> io::Result<()> {
         let disk = self.io.disk.as_ref();
         let quarantine = Quarantine::of(disk, &self.dir, self.group)?;
         for segment in &self.segments {
@@ -474,12 +478,7 @@ impl Rescue {
             };
             let len = file.len()?;
             if from < len {
-                quarantine.copy_range(
-                    QuarantineReason::TruncatedByLeader,
-                    &path,
-                    file.as_ref(),
-                    from..len,
-                )?;
+                quarantine.copy_range(reason, &path, file.as_ref(), from..len)?;
             }
         }
         Ok(())

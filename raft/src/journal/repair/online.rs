@@ -18,7 +18,11 @@ use crate::journal::{Journal, JournalState, LogPos, StoredEntry};
 impl Journal {
     /// Copies all batches after index `last`, or all batches, to the quarantine before a truncation: this may be their last
     /// copy. All appends must have been written first. Blocks.
-    pub(crate) fn quarantine_after(&self, last: Option<u64>) -> io::Result<()> {
+    pub(crate) fn quarantine_after(
+        &self,
+        reason: QuarantineReason,
+        last: Option<u64>,
+    ) -> io::Result<()> {
         let end = match last {
             Some(index) => self.offset_after(index)?,
             None => Some(0),
@@ -40,12 +44,7 @@ impl Journal {
             };
             let (path, len) = (segment.path(), segment.len());
             let file = disk.open(&path, OpenMode::Read)?;
-            quarantine.copy_range(
-                QuarantineReason::TruncatedByLeader,
-                &path,
-                file.as_ref(),
-                from..len,
-            )?;
+            quarantine.copy_range(reason, &path, file.as_ref(), from..len)?;
         }
         Ok(())
     }

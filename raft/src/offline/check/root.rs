@@ -365,9 +365,10 @@ impl Checker<'_> {
             let bytes = bytes.map_or(String::new(), |bytes| format!(", {bytes} bytes"));
             let found = format!("quarantined: {}{bytes}", why(&name));
             let item = Item::new("quarantine", None, &path, Verdict::Note, found);
-            self.push(item.todo(
-                "a quarantined file is removed seven days after the date in its name; delete it earlier if nobody needs it",
-            ));
+            self.push(item.todo(match crate::quarantine::is_kept(&name) {
+                true => "it may have the last copy of messages, and stays until you delete it",
+                false => "a quarantined file is removed seven days after the date in its name; delete it earlier if nobody needs it",
+            }));
         }
         Ok(())
     }
@@ -386,6 +387,7 @@ impl Checker<'_> {
             crate::datadir::restored::FILE_NAME,
             crate::datadir::restored::TIERING_HOLD,
             crate::datadir::restored::TIME_FILE_NAME,
+            crate::datadir::expiry_time::FILE_NAME,
             RESERVE,
         ];
         for name in names {
@@ -489,6 +491,11 @@ fn why(name: &str) -> &'static str {
             "removed by a truncation that a crash interrupted",
         ),
         ("-cut-by-leader-", "truncated to match the leader"),
+        ("-uncommitted-", "a damaged tail that was not committed"),
+        (
+            "-in-doubt-",
+            "a tail behind batches that most replicas may have lost",
+        ),
         ("-below-start-", "below every replica's log start offset"),
         ("-given-up-", "given up by an operator"),
         ("-formation", "a formation record that could not be read"),

@@ -58,6 +58,7 @@ impl Core {
             settings,
             metrics,
             metrics_truncated,
+            quarantined: self.operations.quarantined(),
         })
     }
 }

@@ -45,7 +45,7 @@ envelope! {
         /// Problems that don't stop the node from working. Each names the node.
         #[since(1)]
         warnings: Vec<String> = Vec::new(),
-        /// Readers that are stuck or would skip messages.
+        /// Problems that only this node sees, such as readers that are stuck or would skip messages.
         #[since(1)]
         stalls: Vec<String> = Vec::new(),
         /// The Raft groups whose replica there lacks history files. It is not in sync, whatever its log has.
@@ -159,6 +159,8 @@ impl Operations {
             lacks_history: BTreeSet::new(),
             is_recovering: self.quiet.lock().lasts(Instant::now()),
         };
+        report.stalls.extend(self.health.possible_losses());
+        report.warnings.extend(self.health.keeping_warnings());
         report.warnings.extend(self.health.capacity_warnings());
         let delays = &self.node.runtime_delays;
         report.warnings.extend(delays.warning(self.node.node_id()));

@@ -138,7 +138,7 @@ impl Duty for Evict {
             .own()
             .map(|ms| ms.saturating_mul(1000));
         let mut keep = LocalRetention {
-            before_us: age_us.map(|age_us| now.us.saturating_sub(age_us)),
+            before_us: age_us.map(|age_us| now.for_age(age_us).saturating_sub(age_us)),
             bytes: topic.local_retention_bytes.own(),
             // Stay a soft floor above the soft floor, at which writes are refused.
             shortfall_bytes: disk

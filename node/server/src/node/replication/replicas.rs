@@ -11,7 +11,11 @@ use imprint_raft::{
     rpc::PeerTable,
     statelog::StateLog,
 };
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 pub(in crate::node) struct RaftReplicas {
     pub groups: Arc<Groups>,
@@ -96,6 +100,14 @@ impl Replicas for RaftReplicas {
 
     fn hanging_call(&self, group: GroupId) -> Option<String> {
         self.groups.hanging_call(group.0)
+    }
+
+    fn awaited_voters(&self) -> BTreeMap<u64, BTreeSet<NodeId>> {
+        self.groups.awaited_voters()
+    }
+
+    fn waive_voters(&self, group: GroupId, nodes: &BTreeSet<NodeId>) {
+        self.groups.waive_voters(group.0, nodes);
     }
 
     async fn remove(&self, group: GroupId) -> Result<(), ReplicaError> {

@@ -134,6 +134,7 @@ forced_bugs! {
     a_snapshot_without_producers_is_caught: "snapshot-without-producers" by "I10" in "trimmed-while-down",
     a_lost_dead_letter_is_caught: "archive-before-dead-letter" by "I25" in "isolated-queue",
     a_claim_on_a_wrong_prediction_is_caught: "claim-trusts-prediction" by "I46" in "late-acceptances",
+    an_election_without_the_last_copy_is_caught: "suspects-skip-absent-voter" by "I11" in "damaged-write-ahead-logs",
     a_deletion_by_an_old_setting_is_caught: "unconfirmed-retention" by "I48" in "cut-off-retention",
 }
 

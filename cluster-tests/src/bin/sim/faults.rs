@@ -3,6 +3,7 @@
 pub(crate) mod batches;
 pub mod indexes;
 mod state_machines;
+mod wal;
 
 use crate::check::{HeaderHarm, Model};
 use crate::history::note;
@@ -48,6 +49,10 @@ pub enum Fault {
     DamageHeader(HeaderHarm),
     DamageStateMachines,
     DamageInternalTopic(&'static str),
+    /// What the disk takes from now on is lost with the next [`Fault::DamageWal`].
+    DoomsWrites,
+    /// Of a node that is down.
+    DamageWal,
     /// A quarter of the reads of replicas' files fail.
     FailingReads,
     FailingChange(FailingChange),
@@ -251,6 +256,14 @@ impl Fault {
             }
             Self::DamageInternalTopic(topic) => {
                 state_machines::damage(world, host, Some(topic), rng);
+                later(|_| {})
+            }
+            Self::DoomsWrites => {
+                wal::doom_writes(world.machine(host));
+                later(|_| {})
+            }
+            Self::DamageWal => {
+                wal::damage(world.machine(host), model);
                 later(|_| {})
             }
             Self::FailingReads => {

@@ -13,7 +13,7 @@ use crate::{clones, mirror};
 type Scenario = (&'static str, fn(u64));
 
 #[rustfmt::skip]
-pub(crate) const SCENARIOS: [Scenario; 43] = [
+pub(crate) const SCENARIOS: [Scenario; 44] = [
     ("slow-election", |seed| run_plan(seed, plans::slow_election())),
     ("flipped-bits", |seed| run_plan(seed, plans::flipped_bits())),
     ("trimmed-while-down", |seed| run_plan(seed, plans::trimmed_while_down())),
@@ -47,6 +47,7 @@ pub(crate) const SCENARIOS: [Scenario; 43] = [
     ("aged-headers", |seed| scenario::expiry::run(seed, expiry::aged_headers)),
     ("holes-before-zeros", |seed| scenario::repair::run(seed, repair::holes_before_zeros)),
     ("suspect-beside-new-volume", |seed| scenario::repair::run(seed, repair::suspect_beside_new_volume)),
+    ("damaged-write-ahead-logs", |seed| scenario::repair::run(seed, repair::damaged_write_ahead_logs)),
     ("wrong-bucket", clones::read_from_wrong_bucket),
     ("missed-tombstone", |seed| mirror::run_script(seed, scripts::missed_tombstone)),
     ("deposed-copier", |seed| mirror::run_script(seed, scripts::deposed_copier)),

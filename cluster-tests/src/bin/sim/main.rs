@@ -55,7 +55,7 @@ struct Cli {
     variant: Variant,
 }
 
-const BUGS: [(&str, Bug); 76] = [
+const BUGS: [(&str, Bug); 77] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("vote-not-synced", Bug::VoteNotSynced),
     ("serve-above-commit", Bug::ServeAboveCommit),
@@ -156,6 +156,7 @@ const BUGS: [(&str, Bug); 76] = [
     ("unchecked-header", Bug::UncheckedHeader),
     ("repair-drops-trailing-zeros", Bug::RepairDropsTrailingZeros),
     ("transfer-skips-heartbeat", Bug::TransferSkipsHeartbeat),
+    ("suspects-skip-absent-voter", Bug::SuspectsSkipAbsentVoter),
 ];
 
 /// What a history depends on besides the seed.

@@ -1,6 +1,6 @@
 //! The plans of `--repair`: damage to all replicas at once, I/O errors, a lost volume and a lost majority.
 
-use imprint_raft::disk::sim::Call;
+use imprint_raft::disk::sim::{Call, Loss};
 
 use super::{Action, Cut, Fault, Plan, Target, Topic, power_loss};
 use crate::faults::batches::{Damage, Segments};
@@ -70,7 +70,11 @@ impl RepairPlan {
         if rng.one_in(4) {
             it.loses_volume_at = Some(rng.within(1000..it.plan.duration - 500));
         }
-        it
+        // Beside other damage, a lost tail could take a batch's last copy.
+        match rng.one_in(8) {
+            true => damaged_write_ahead_logs(rng),
+            false => it,
+        }
     }
 
     fn add_clients(&mut self, rng: &Rng) {
@@ -185,5 +189,30 @@ pub(crate) fn suspect_beside_new_volume(_: &Rng) -> RepairPlan {
         Target::Node(LEADER),
         500..3500,
     );
+    it
+}
+
+/// Two nodes acknowledge batches that the third misses. In a power loss one of the two loses them, and its write-ahead log and the
+/// third's are damaged. Those two start first, or else with the one that has the last copy.
+pub(crate) fn damaged_write_ahead_logs(rng: &Rng) -> RepairPlan {
+    // Node 1 leads.
+    let [loser, keeper, lagger] = rng.pick(&[[1, 2, 3], [1, 3, 2], [2, 1, 3]]).map(Host);
+    let (at, late) = (rng.within(30..60) * 20, rng.pick(&[0, 5000, 5000]));
+    let mut it = RepairPlan::calm(&[Role::ZeroSender; 3], at + DOWN + late + 1000);
+    let (stop, damaged_at) = (Fault::Stop(Stop::PowerLoss(Loss::DropAll)), at + DOWN / 2);
+    let damage = |host| (Fault::DamageWal, host, damaged_at..damaged_at);
+    let mut faults = vec![
+        (Fault::Partition(Cut::Isolate), lagger, at - 200..damaged_at),
+        (Fault::DoomsWrites, loser, at - 200..at),
+        (stop, loser, at..at + DOWN),
+        (stop, lagger, at..at + DOWN),
+        (stop, keeper, at..at + DOWN + late),
+        damage(loser),
+        damage(lagger),
+    ];
+    faults.extend(rng.one_in(3).then(|| damage(keeper)));
+    for (fault, host, during) in faults {
+        it.plan = it.plan.with(fault, Target::Node(host), during);
+    }
     it
 }

@@ -1,5 +1,7 @@
 //! One machine: a disk and a clock that last, and the node process that comes and goes.
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -118,6 +120,8 @@ pub struct Machine {
     /// How often its node has exited after an I/O error, and how often it had marked replicas as suspect by then.
     pub(crate) exits: usize,
     pub(crate) suspect_exits: usize,
+    /// The files that its disk is about to go back to.
+    pub(crate) earlier_files: Option<BTreeMap<PathBuf, Vec<u8>>>,
 }
 
 /// Default timing. Sizes are the smallest allowed, so that a short run reads from disk and meets the limits.
@@ -228,6 +232,7 @@ impl Machine {
             is_starved: false,
             exits: 0,
             suspect_exits: 0,
+            earlier_files: None,
         }
     }
 

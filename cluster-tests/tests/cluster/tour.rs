@@ -97,11 +97,13 @@ const PRODUCTION: &str = r#"
 fn the_tour_leaves_the_current_cluster_alone() {
     let tour = blocks(&document("docs/tour.md"), "```sh tour");
     let afterwards = r#"
+        imprint topic delete orders 2>&1 || true
         imprint consume orders --group billing --exit-at-end
         kill $(cat prod.pid)"#;
     let _one_cluster_at_a_time = Cluster::lock();
     let (stdout, _) = run(&format!("{PRODUCTION}{tour}{afterwards}"));
     assert!(stdout.ends_with("\nunread\n"), "{stdout}");
+    assert!(stdout.contains("Cluster prod (127.0.0.1:"), "{stdout}");
 }
 
 #[test]

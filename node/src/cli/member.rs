@@ -1,6 +1,5 @@
 //! `imprint member`.
 
-use super::confirm::confirm;
 use super::context::Context;
 use super::exit::CliError;
 use super::output;
@@ -54,7 +53,7 @@ async fn replace(context: &Context, node: u64, yes: bool, dry_run: bool) -> Resu
         "Retire volume {} of node {node}? It can never rejoin the cluster.",
         plan.storage_id
     );
-    confirm(&question, yes)?;
+    context.confirm(&question, yes)?;
     let done = context.admin().replace_volume(node, false).await?;
     show(context, node, &done, false)
 }

@@ -1,6 +1,5 @@
 //! `imprint member list`, `add` and `remove`.
 
-use super::confirm::confirm;
 use super::context::Context;
 use super::exit::CliError;
 use super::moves::{self, LongArgs, Waiter};
@@ -122,7 +121,7 @@ async fn remove(context: &Context, node: u64, yes: bool, long: LongArgs) -> Resu
     let mut outcome = "would be removed";
     if !long.dry_run {
         let count = status.moves.len();
-        confirm(
+        context.confirm(
             &format!(
                 "Move {count} replica(s) away and remove node {node}? Its data directory can never rejoin."
             ),

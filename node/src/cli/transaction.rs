@@ -1,6 +1,5 @@
 //! `imprint transaction`.
 
-use super::confirm::confirm;
 use super::context::Context;
 use super::exit::CliError;
 use super::output::{self, or_dash, table};
@@ -74,7 +73,7 @@ async fn abort(context: &Context, id: &str, yes: bool) -> Result<(), CliError> {
     let latest = transactions.describe(id).await?;
     let number = latest.number;
     if latest.state() == TransactionState::Open {
-        confirm(&format!("Abort transaction {number} of {id:?}?"), yes)?;
+        context.confirm(&format!("Abort transaction {number} of {id:?}?"), yes)?;
     }
     transactions.abort(id, number).await?;
     let value = json!({ "transactional_id": id, "number": number, "aborted": true });

@@ -1,6 +1,5 @@
 //! `imprint user`.
 
-use super::confirm::confirm;
 use super::context::Context;
 use super::exit::CliError;
 use super::output::{self, Table, table, yes_no};
@@ -181,7 +180,7 @@ pub async fn run(context: &Context, command: UserCommand) -> Result<(), CliError
             (name, "updated")
         }
         UserCommand::Delete { name, yes } => {
-            confirm(
+            context.confirm(
                 &format!("Delete user {name}, including tokens and rights?"),
                 yes,
             )?;

@@ -1,6 +1,5 @@
 //! `imprint cluster elect-without`, `quarantine` and `accept-time`: the decisions that nodes leave to an operator.
 
-use crate::cli::confirm::confirm;
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, table, yes_no};
@@ -66,7 +65,7 @@ pub(super) async fn elect_without(
         let question = format!(
             "Elect leaders for {count} Raft group(s) ({named}{more}), and lose the acknowledged messages that only node {nodes} has?"
         );
-        confirm(&question, yes)?;
+        context.confirm(&question, yes)?;
         request.raft_groups = groups.iter().map(|group| group.raft_group).collect();
         request.dry_run = false;
         groups = admin.elect_without(request).await?.groups;
@@ -124,7 +123,7 @@ pub(super) async fn quarantine(context: &Context, args: QuarantineArgs) -> Resul
             "Delete {} quarantined file(s) of node {node} ({size}), which may have the last copy of messages?",
             names.len()
         );
-        confirm(&question, yes)?;
+        context.confirm(&question, yes)?;
         admin.remove_quarantined(node, &names).await?;
     }
     let listed = entries.iter().map(|(node, entry)| {
@@ -167,7 +166,7 @@ pub(super) async fn accept_time(context: &Context, args: Confirmation) -> Result
             format_micros(time.cluster_time_us),
             format::duration(time.doubted_us)
         );
-        confirm(&question, args.yes)?;
+        context.confirm(&question, args.yes)?;
         time = ask(time.cluster_time_us, false).await?;
     }
     let value = json!({ "cluster_time_us": time.cluster_time_us, "doubted_us": time.doubted_us });

@@ -1,6 +1,5 @@
 //! `imprint cluster tiering`.
 
-use crate::cli::confirm::confirm;
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, yes_no};
@@ -124,7 +123,7 @@ async fn purge(context: &Context, args: &TieringArgs) -> Result<(), CliError> {
             "Delete {} objects under old prefixes? The original of this cluster, and any other copy of it, loses its messages in them.",
             count(&purged)
         );
-        confirm(&question, args.yes)?;
+        context.confirm(&question, args.yes)?;
         purged = purge_all(&admin).await?;
     }
     let value = json!({

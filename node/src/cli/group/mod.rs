@@ -4,7 +4,6 @@ mod describe;
 mod queue;
 mod seek;
 
-use super::confirm::confirm;
 use super::context::Context;
 use super::exit::{CliError, several};
 use super::output::{self, table};
@@ -79,7 +78,7 @@ async fn list(context: &Context) -> Result<(), CliError> {
 
 async fn delete(context: &Context, groups: &[String], yes: bool) -> Result<(), CliError> {
     let names = groups.join(", ");
-    confirm(
+    context.confirm(
         &format!("Delete group(s) {names}, including committed offsets or delivery state?"),
         yes,
     )?;

@@ -1,7 +1,6 @@
 //! `imprint group seek` and `reset`: move a consumer group's offsets, or a queue's start.
 
 use crate::cli::args::PartitionArgs;
-use crate::cli::confirm::confirm;
 use crate::cli::context::Context;
 use crate::cli::exit::{CliError, several};
 use crate::cli::output::{self, or_dash, table};
@@ -95,7 +94,7 @@ pub(super) async fn run(context: &Context, args: SeekArgs, kind: Kind) -> Result
                 "Restart the delivery of queue {group} in topic {topic}, and forget its delivery counts?"
             ),
         };
-        confirm(&question, args.yes)?;
+        context.confirm(&question, args.yes)?;
     }
     let results = call(args.dry_run).await?;
     let value: Value = results.iter().map(result_value).collect();

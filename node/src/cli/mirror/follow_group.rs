@@ -1,7 +1,7 @@
 //! `imprint mirror follow-group`.
 
 use super::{lines, switch::WaitReporter};
-use crate::cli::{confirm::confirm, context::Context, exit::CliError, output};
+use crate::cli::{context::Context, exit::CliError, output};
 use clap::Args;
 use imprint_client::v1;
 use serde_json::json;
@@ -33,7 +33,7 @@ pub async fn run(context: &Context, args: FollowGroupArgs) -> Result<(), CliErro
     if !args.dry_run && !groups.is_empty() {
         let names = output::joined(groups.iter().map(|group| format!("{group:?}")), ", ");
         let question = format!("Replace the positions of {names} here with the source's?");
-        confirm(&question, args.yes)?;
+        context.confirm(&question, args.yes)?;
         let mut waiting = WaitReporter::new(context);
         loop {
             match mirrors.follow_groups(request(false)).await? {

@@ -170,7 +170,7 @@ pub async fn run(context: &Context, command: MirrorCommand) -> Result<(), CliErr
         MirrorCommand::FailBack(command) => fail_back::run(context, command).await,
         MirrorCommand::Resume { mirrors, skip, yes } => {
             if skip {
-                super::confirm::confirm("Delete the records here that lie before a gap?", yes)?;
+                context.confirm("Delete the records here that lie before a gap?", yes)?;
             }
             let resumed = client
                 .resume(v1::ResumeMirrorsRequest {
@@ -195,7 +195,7 @@ pub async fn run(context: &Context, command: MirrorCommand) -> Result<(), CliErr
             );
             if !pending.is_empty() {
                 pending.iter().for_each(|line| output::say(line));
-                super::confirm::confirm("Apply these settings? They can delete records.", yes)?;
+                context.confirm("Apply these settings? They can delete records.", yes)?;
             }
             let accepted = client
                 .accept_settings(v1::AcceptMirrorSettingsRequest {

@@ -2,7 +2,6 @@
 
 use super::{lines, switch::WaitReporter, verdict};
 use crate::cli::{
-    confirm::confirm,
     context::Context,
     exit::{CliError, several},
     output,
@@ -75,7 +74,7 @@ pub async fn run(context: &Context, args: MoveGroupArgs) -> Result<(), CliError>
     let matched = Vec::from_iter(groups.iter().filter(|group| !args.groups.contains(group)));
     if args.overwrite && !matched.is_empty() {
         let matched = output::joined(matched.iter().map(|group| format!("{group:?}")), ", ");
-        confirm(
+        context.confirm(
             &format!("Replace what {matched} have committed here, also after an earlier move?"),
             args.yes,
         )?;

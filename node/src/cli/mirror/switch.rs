@@ -1,9 +1,7 @@
 //! `imprint mirror verify`, `promote` and `failover`. The first two repeat their call until it is done.
 
 use super::{Selection, lines, status, verdict};
-use crate::cli::{
-    confirm::confirm, context::Context, exit::CliError, output, progress::Progress, units,
-};
+use crate::cli::{context::Context, exit::CliError, output, progress::Progress, units};
 use clap::Args;
 use imprint_client::v1::{self, SwitchStep, preview_switch_request::Step};
 use imprint_node_state::support::{btree, findings::Code, link_view};
@@ -314,7 +312,7 @@ pub async fn fail_over(context: &Context, args: FailoverArgs) -> Result<(), CliE
                 .lines()
                 .for_each(output::say);
         }
-        confirm(
+        context.confirm(
             &format!(
                 "Stop copying {} topic(s) for good? The lag is lost, and groups repeat work.",
                 link.mirrors.len()

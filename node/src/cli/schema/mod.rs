@@ -9,7 +9,6 @@ pub(super) use import::send as import_entries;
 pub(super) use registry::{Registry, RegistryArgs};
 
 use super::{
-    confirm::confirm,
     context::Context,
     exit::CliError,
     output::{self, joined, or_dash, table},
@@ -409,7 +408,7 @@ async fn delete(
         ),
         false => format!("Delete {what} of subject {subject:?}?"),
     };
-    confirm(&question, yes)?;
+    context.confirm(&question, yes)?;
     let versions = context.client.schemas().delete(request).await?.versions;
     let value = json!({ "subject": subject, "versions": versions });
     output::document(context.format, &value, || {

@@ -43,9 +43,9 @@ pub(super) async fn run(context: &Context, args: GiveUpArgs) -> Result<(), CliEr
         let records: u64 = files.iter().map(|file| file.records).sum();
         let (name, partition) = (&args.name, args.partition);
         confirm_twice(
-            &format!(
+            &context.about_cluster(&format!(
                 "Discard {records} acknowledged messages at offsets {offsets:?} of {name}/{partition}?"
-            ),
+            )),
             "Their keys will be missing or show an older value, even a deleted one. Have you found that no copy of a data \
              directory has the file?",
             args.yes,

@@ -9,7 +9,7 @@ mod options;
 mod partitions;
 mod trim;
 
-use super::confirm::{can_ask, confirm};
+use super::confirm::can_ask;
 use super::context::Context;
 use super::exit::{CliError, several};
 use super::output::{self, or_dash, table};
@@ -344,7 +344,7 @@ async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), CliError> {
     if args.yes || can_ask() {
         super::mirror::warn_before_deletion(context, &args.names).await;
     }
-    confirm(&question, args.yes)?;
+    context.confirm(&question, args.yes)?;
     let (mut values, mut text, mut failures) = (Vec::new(), String::new(), Vec::new());
     for name in &args.names {
         let result = context.admin().delete_topic(name).await;

@@ -1,7 +1,6 @@
 //! `imprint topic trim`: permanently deletes the oldest messages.
 
 use crate::cli::args::PartitionArgs;
-use crate::cli::confirm::confirm;
 use crate::cli::context::Context;
 use crate::cli::exit::{CliError, several};
 use crate::cli::output::{self, table};
@@ -37,7 +36,7 @@ pub(super) async fn run(context: &Context, args: TrimArgs) -> Result<(), CliErro
         dry_run: args.dry_run,
     };
     if !args.dry_run {
-        confirm(&question(&trim, &args.before.to_string()), args.yes)?;
+        context.confirm(&question(&trim, &args.before.to_string()), args.yes)?;
     }
     let partitions = context.admin().trim_topic(trim).await?;
     let value: Value = partitions.iter().map(partition_value).collect();

@@ -7,7 +7,6 @@ use super::{
 };
 use crate::cli::{
     backup::{Archive, StoreArgs},
-    confirm::confirm,
     connection,
     context::Context,
     dial,
@@ -311,7 +310,7 @@ impl Saving<'_> {
                 "Promote the {count} topic(s) that link {name} still mirrors, such as {}?",
                 topics[0]
             );
-            confirm(&question, args.yes)?;
+            self.standby.confirm(&question, args.yes)?;
             let link = Some(name.clone());
             let promotion = PromoteArgs::without_clients(Selection { topics, link });
             switch::promote(self.standby, promotion).await?;

@@ -107,6 +107,20 @@ fn the_tour_leaves_the_current_cluster_alone() {
 }
 
 #[test]
+fn the_walkthrough_of_transactions_reaches_only_the_tours_cluster() {
+    let walkthrough = blocks(&document("docs/transactions.md"), "```sh transactions");
+    let script = format!(
+        "imprint dev --nodes 1 --ephemeral --context tour >&2 &
+        trap 'kill %1; wait %1' EXIT
+        imprint --context tour cluster wait-ready --timeout 30s >&2
+        export IMPRINT_SERVER=127.0.0.1:1
+        {walkthrough}"
+    );
+    let (stdout, _) = run(&script);
+    assert!(stdout.ends_with("debit 5\ncredit 5\n"), "{stdout}");
+}
+
+#[test]
 fn the_context_of_dev_ends_with_it_and_replaces_no_other() {
     let (stdout, _) = run(r#"
         imprint context set mine --server localhost:1 >&2

@@ -504,3 +504,15 @@ async fn after_a_long_stop_retention_catches_up_within_its_own_limit() {
     nodes.wait_all_expired().await;
     nodes.wait_doubted(365).await;
 }
+
+/// As at the first start after an upgrade.
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_saved_time_a_start_doubts_a_clock_that_is_far_ahead_of_the_logs() {
+    let mut nodes = Nodes::start(&[0]).await;
+    nodes.keep_for_a_week().await;
+    nodes.stop([0]).await;
+    std::fs::remove_file(nodes.configs[0].data_dir.join("expiry-time")).unwrap();
+    nodes.clocks[0].0.store(365, Ordering::Relaxed);
+    nodes.run([0]).await;
+    nodes.wait_doubted(365).await;
+}

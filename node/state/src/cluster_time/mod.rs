@@ -71,7 +71,7 @@ impl ClusterClock {
             local,
             peers: RwLock::default(),
             newest_stamp_us: AtomicU64::new(0),
-            steady: Arc::default(),
+            steady: Arc::new(Mutex::new(SteadyClock::starting())),
         }
     }
 
@@ -105,7 +105,7 @@ impl ClusterClock {
         let agreed = self.expiry_micros()?;
         let mut steady = self.steady.lock();
         steady.vouch(us);
-        Some(steady.look(agreed, Instant::now()))
+        Some(steady.look(agreed, Instant::now())).filter(|now| *now != Now::UNKNOWN)
     }
 
     fn view(&self) -> View {

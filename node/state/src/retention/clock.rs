@@ -73,6 +73,8 @@ pub struct SteadyClock {
     /// The latest time that was vouched for since the last look, or 0.
     vouched_us: u64,
     is_resumed: bool,
+    /// Neither a saved time nor a log has said yet where the last run ended.
+    is_starting: bool,
 }
 
 #[derive(Debug)]
@@ -90,9 +92,17 @@ fn micros(duration: Duration) -> u64 {
 }
 
 impl SteadyClock {
+    /// The clock of a node that starts. It gives no time until it has resumed, or a log has been opened.
+    pub fn starting() -> Self {
+        Self {
+            is_starting: true,
+            ..Self::default()
+        }
+    }
+
     /// Goes on from the time that the last run saved.
     pub fn resume(&mut self, saved_us: u64) {
-        self.is_resumed = true;
+        (self.is_resumed, self.is_starting) = (true, false);
         self.vouch(saved_us);
     }
 
@@ -103,6 +113,7 @@ impl SteadyClock {
 
     /// A log's newest timestamp stands in for a saved time. It is second best, since a run with a wrong clock leaves wrong ones.
     pub fn observe_stamp(&mut self, stamp_us: u64) {
+        self.is_starting = false;
         let is_opening = |seen: &Seen| seen.now.watched_us < micros(OPENING);
         if !self.is_resumed && self.seen.as_ref().is_none_or(is_opening) {
             self.vouch(stamp_us);
@@ -121,6 +132,9 @@ impl SteadyClock {
 
     /// Looks at the wall clock, `wall_us`, at `at` by the monotonic one.
     pub fn look(&mut self, wall_us: u64, at: Instant) -> Now {
+        if self.is_starting {
+            return Now::UNKNOWN;
+        }
         let vouched_us = std::mem::take(&mut self.vouched_us);
         let is_believed =
             vouched_us == 0 || wall_us.saturating_sub(vouched_us) <= micros(BELIEVED_GAP);
@@ -212,7 +226,8 @@ mod tests {
     #[test]
     fn a_short_stop_is_believed_and_stamps_stand_in_for_a_saved_time() {
         for (gap, doubted) in [(170 * SECOND, 0), (YEAR, YEAR)] {
-            let mut clock = SteadyClock::default();
+            let mut clock = SteadyClock::starting();
+            assert_eq!(clock.look(SECOND + gap, Instant::now()), Now::UNKNOWN);
             clock.observe_stamp(SECOND);
             assert_eq!(clock.look(SECOND + gap, Instant::now()).doubted_us, doubted);
         }

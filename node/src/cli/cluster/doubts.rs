@@ -90,12 +90,12 @@ pub(super) async fn elect_without(
 
 pub(super) async fn quarantine(context: &Context, args: QuarantineArgs) -> Result<(), CliError> {
     let admin = context.admin();
-    let mut nodes = Vec::from_iter(args.remove);
+    let (mut nodes, mut down) = (Vec::from_iter(args.remove), Vec::new());
     if nodes.is_empty() {
         for node in admin.status().await?.nodes {
             match node.alive {
                 true => nodes.push(node.node_id),
-                false => output::say(&format!("node {} is down, and not listed", node.node_id)),
+                false => down.push(node.node_id),
             }
         }
     }
@@ -135,10 +135,16 @@ pub(super) async fn quarantine(context: &Context, args: QuarantineArgs) -> Resul
             "lost": entry.lost,
         })
     });
-    let value = json!({ "removed": removed_at.is_some(), "entries": Value::from_iter(listed) });
+    let value = json!({
+        "removed": removed_at.is_some(),
+        "entries": Value::from_iter(listed),
+        "nodes_down": down,
+    });
+    let unknown = |node| format!("node {node} is down, so its quarantine is unknown\n");
+    let unknown = String::from_iter(down.iter().map(unknown));
     output::document(context.format, &value, || {
         if entries.is_empty() {
-            return "nothing is kept in quarantine\n".to_owned();
+            return format!("no file was found in quarantine\n{unknown}");
         }
         let listed = table! {
             for row in &entries,
@@ -148,7 +154,7 @@ pub(super) async fn quarantine(context: &Context, args: QuarantineArgs) -> Resul
             "LOST" => yes_no(row.1.lost),
             "NAME" => row.1.name,
         };
-        listed + removed_at.map_or("", |_| "removed\n")
+        listed + removed_at.map_or(unknown.as_str(), |_| "removed\n")
     })
 }
 

@@ -157,12 +157,17 @@ impl<'a> Quarantine<'a> {
         Ok(())
     }
 
-    /// Renames the torn tails of these Raft groups, so that they never expire.
-    pub(crate) fn keep_torn_tails(&self, groups: &[u64]) -> io::Result<()> {
+    /// Renames the torn tails of these Raft groups and the damaged files of the write-ahead log, so that they never expire.
+    pub(crate) fn keep_in_doubt(&self, groups: &[u64]) -> io::Result<()> {
         for name in self.names()? {
-            if name.contains(TORN_TAIL) && group_of(&name).is_some_and(|id| groups.contains(&id)) {
-                let kept = self.dir.join(name.replace(TORN_TAIL, IN_DOUBT));
-                self.disk.rename(&self.dir.join(name), &kept)?;
+            let kept = match group_of(&name) {
+                Some(group) if groups.contains(&group) => name.replace(TORN_TAIL, IN_DOUBT),
+                None if name.contains(".wal") => name.replace("-state-", IN_DOUBT),
+                _ => continue,
+            };
+            if kept != name {
+                self.disk
+                    .rename(&self.dir.join(name), &self.dir.join(kept))?;
                 self.disk.sync_dir(&self.dir)?;
             }
         }
@@ -339,12 +344,18 @@ mod tests {
         for (group, why) in (1..).zip(reasons) {
             file(&disk, &at(&disk, 0).place(&name(group, why)).unwrap());
         }
-        at(&disk, 0).keep_torn_tails(&[3]).unwrap();
+        file(&disk, &at(&disk, 0).place("state-a.wal").unwrap());
+        at(&disk, 0).keep_in_doubt(&[3]).unwrap();
         assert_eq!(sweep(&disk, 4000).removed, 1);
         let kept = at(&disk, 4000).kept().unwrap();
         let found = Vec::from_iter(kept.iter().map(|it| (it.group, it.bytes, it.is_lost)));
-        let expected = [(1, true), (2, false), (3, false)];
-        assert_eq!(found, expected.map(|(id, lost)| (Some(id), 100, lost)));
+        let expected = [
+            (Some(1), true),
+            (Some(2), false),
+            (Some(3), false),
+            (None, false),
+        ];
+        assert_eq!(found, expected.map(|(id, lost)| (id, 100, lost)));
 
         file(&disk, &data().join("identity"));
         let names = [kept[0].name.clone(), "../identity".to_owned()];

@@ -6,12 +6,15 @@
 //! and campaigns only if its own does.
 //!
 //! A voter that is down, or whose replica is closed, may have the last copy. The replica waits for it until an operator waives it.
+//! The same holds for a voter that has the longest log but does not get elected, such as one on a replaced volume.
 //! Floor and waiver are in memory, and end when the replica closes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use imprint_proto::ids::NodeId;
+use tokio::time::Instant;
 
 use super::eligibility::IneligibleReason;
 use crate::consensus::group::Group;
@@ -21,6 +24,9 @@ use crate::disk::offloaded;
 use crate::journal::LogPos;
 use crate::planted::Bug;
 use crate::quarantine::Quarantine;
+
+/// A voter that has had the longest log for this long, and does not lead, is reported as awaited.
+const ELECTED_WITHIN: Duration = Duration::from_secs(30);
 
 /// Why a replica is suspect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,9 +42,42 @@ pub(super) enum Cause {
 #[derive(Debug, Default)]
 pub(crate) struct Election {
     floor: Option<LogPos>,
-    /// The voters for lack of whose answers alone there is no leader.
+    /// Since when a voter that answers has reached this floor, and nobody leads.
+    electable_since: Option<Instant>,
+    /// The voters but for which there could be a leader.
     awaited: BTreeSet<NodeId>,
+    /// The voters whose logs don't count.
     waived: BTreeSet<NodeId>,
+}
+
+impl Election {
+    /// Takes in the answers while nobody leads, and returns the voters that hold up the election. `logs` has this replica's own.
+    fn update(
+        &mut self,
+        own_end: LogPos,
+        others: &[NodeId],
+        logs: &BTreeMap<NodeId, Log>,
+    ) -> BTreeSet<NodeId> {
+        let counted = others.iter().filter(|node| !self.waived.contains(node));
+        let ends = Vec::from_iter(counted.map(|node| (*node, logs.get(node).map(|log| log.end))));
+        let ending_at =
+            |end| BTreeSet::from_iter(ends.iter().filter(|it| it.1 == end).map(|it| it.0));
+        let longest = ends.iter().filter_map(|it| it.1).fold(own_end, LogPos::max);
+        let silent = ending_at(None);
+        let is_complete = silent.is_empty() || Bug::SuspectsSkipAbsentVoter.is_planted();
+        if is_complete && self.floor != Some(longest) {
+            (self.floor, self.electable_since) = (Some(longest), None);
+        }
+        if self.floor.is_none_or(|floor| longest < floor) {
+            self.electable_since = None;
+            return silent;
+        }
+        let since = self.electable_since.get_or_insert_with(Instant::now);
+        match own_end < longest && since.elapsed() >= ELECTED_WITHIN {
+            true => ending_at(Some(longest)),
+            false => BTreeSet::new(),
+        }
+    }
 }
 
 /// A voter's answer.
@@ -99,7 +138,7 @@ impl Groups {
             };
             logs.insert(self.node_id, own);
             let had_vote = !group.is_ineligible(IneligibleReason::MayHaveLostEntries);
-            let Some(floor) = group.update_floor(&questions[&group.id], &logs) else {
+            let Some(floor) = group.update_floor(own.end, &questions[&group.id], &logs) else {
                 continue;
             };
             let is_intact = |log: &Log| !log.is_suspect;
@@ -115,7 +154,7 @@ impl Groups {
                 unproven.push(group.id);
             }
         }
-        self.keep_torn_tails(unproven).await;
+        self.keep_in_doubt(unproven).await;
     }
 
     /// The answers by Raft group and node. An earlier release does not say where its log ends.
@@ -139,15 +178,15 @@ impl Groups {
         logs
     }
 
-    /// A majority may have lost a batch, so what recovery has cut off behind it may have been acknowledged.
-    async fn keep_torn_tails(&self, groups: Vec<u64>) {
+    /// A majority may have lost a batch, so the damaged write-ahead log and what recovery has cut off may have its last copy.
+    async fn keep_in_doubt(&self, groups: Vec<u64>) {
         if groups.is_empty() {
             return;
         }
         let (disk, data) = (Arc::clone(&self.io.disk), self.data_dir.clone());
-        let keep = move || Quarantine::undated(disk.as_ref(), &data).keep_torn_tails(&groups);
+        let keep = move || Quarantine::undated(disk.as_ref(), &data).keep_in_doubt(&groups);
         if let Err(error) = offloaded(&self.io, keep).await.and_then(|kept| kept) {
-            tracing::warn!(%error, "torn tails in the quarantine could not be marked to be kept");
+            tracing::warn!(%error, "files in the quarantine could not be marked to be kept");
         }
     }
 }
@@ -176,28 +215,30 @@ impl Group {
     }
 
     /// Returns the floor, if there is one and no leader. `logs` has this replica's own.
-    fn update_floor(&self, others: &[NodeId], logs: &BTreeMap<NodeId, Log>) -> Option<LogPos> {
+    fn update_floor(
+        &self,
+        own_end: LogPos,
+        others: &[NodeId],
+        logs: &BTreeMap<NodeId, Log>,
+    ) -> Option<LogPos> {
         let is_quorum = |counts: &dyn Fn(&Log) -> bool| {
             let majorities = self.majorities(|node| logs.get(&node).is_some_and(counts));
             !majorities.contains(&false)
         };
         let is_needed = is_quorum(&|_| true) && !is_quorum(&|log| !log.is_suspect);
-        let longest = logs.values().map(|log| log.end).max();
 
         let mut election = self.election.lock();
         let awaited_before = std::mem::take(&mut election.awaited);
         if logs.values().any(|log| log.leads) {
+            election.electable_since = None;
             return None;
         }
-        let is_silent = |node: &NodeId| !logs.contains_key(node) && !election.waived.contains(node);
-        let silent = BTreeSet::from_iter(others.iter().copied().filter(is_silent));
-        if silent.is_empty() || Bug::SuspectsSkipAbsentVoter.is_planted() {
-            election.floor = longest;
-        } else if is_needed && election.floor.is_none_or(|floor| longest < Some(floor)) {
-            if silent != awaited_before {
-                tracing::warn!(group = self.id, nodes = ?silent, "a suspect replica waits for these nodes, which may have the last copy of entries");
+        let awaited = election.update(own_end, others, logs);
+        if is_needed && !awaited.is_empty() {
+            if awaited != awaited_before {
+                tracing::warn!(group = self.id, nodes = ?awaited, "a suspect replica waits for these nodes, which may have the last copy of entries");
             }
-            election.awaited = silent;
+            election.awaited = awaited;
         }
         election.floor
     }

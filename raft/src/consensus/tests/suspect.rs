@@ -602,6 +602,24 @@ async fn a_waived_voter_that_returns_keeps_its_committed_entries_in_quarantine()
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_longest_log_that_does_not_campaign_is_reported_and_can_be_waived() {
+    let disks = disks();
+    let (mut cluster, suspects) = one_copy_is_left(&disks, 3).await;
+    start(&mut cluster, &disks, 3).await.decline_leadership();
+    let mut replicas = BTreeMap::new();
+    for id in suspects {
+        replicas.insert(id, start(&mut cluster, &disks, id).await);
+    }
+    tokio::time::sleep(Duration::from_secs(25)).await;
+    assert!(cluster.nodes[&1].groups.awaited_voters().is_empty());
+    tokio::time::sleep(Duration::from_secs(25)).await;
+    assert!(!replicas.values().any(|replica| replica.is_leader()));
+    waive(&cluster, &suspects, 3).await;
+    elected(&replicas).await;
+    write(&replicas, b"goes on").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn one_suspect_and_one_intact_replica_go_on_once_the_third_is_waived() {
     let disks = disks();
     let (mut cluster, _) = all_hold_one(&disks).await;

@@ -494,7 +494,7 @@ fn why(name: &str) -> &'static str {
         ("-uncommitted-", "a damaged tail that was not committed"),
         (
             "-in-doubt-",
-            "a tail behind batches that most replicas may have lost",
+            "may have batches that most replicas have lost",
         ),
         ("-below-start-", "below every replica's log start offset"),
         ("-given-up-", "given up by an operator"),

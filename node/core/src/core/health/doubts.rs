@@ -19,7 +19,7 @@ impl Health {
             let nodes = Vec::from_iter(nodes.iter().map(ToString::to_string)).join(",");
             format!(
                 "node {} may have lost acknowledged entries of {}, and elects no leader without node {nodes}, which may have the \
-                 last copy: start or repair that node, or accept the loss with `imprint cluster elect-without {nodes}`",
+                 last copy: start, repair or upgrade that node, or accept the loss with `imprint cluster elect-without {nodes}`",
                 self.node.node_id(),
                 self.labels(groups)
             )

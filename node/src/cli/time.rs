@@ -2,7 +2,6 @@
 //!
 //! UTC only: no time zone database is carried along.
 
-use super::output::say;
 use super::units;
 use imprint_client::{Ambient, Position, SystemAmbient};
 use imprint_node_state::support::units::parse_duration;
@@ -10,7 +9,7 @@ use jiff::{Timestamp, civil::Time, fmt::temporal::Pieces, tz::Offset};
 use std::time::Duration;
 
 const MICROS_PER_SECOND: u64 = 1_000_000;
-/// A time this little ahead may be clock skew, and gets no warning.
+/// A time this little ahead may be clock skew.
 const SKEW_MICROS: u64 = 60 * MICROS_PER_SECOND;
 
 /// Where to start reading, as written: `start`, `end`, `N`, `-N`, `@TIME`.
@@ -67,20 +66,21 @@ impl StartAt {
         }
     }
 
-    /// Warns if this is a time in the future. `effect` is what the command does in that case.
-    pub fn warn_if_future(&self, flag: &str, effect: &str) {
+    /// Refuses a time in the future as `--from`. Reading would start at the end, and a consumer group would commit that.
+    pub fn check_not_future(&self) -> Result<(), String> {
         let limit = now_micros().saturating_add(SKEW_MICROS);
-        if let StartAt::Time(TimeSpec::At(micros)) = *self
-            && micros > limit
-        {
-            let cause = match micros / 100 > limit {
-                true => "check the unit: a Unix time has 10 digits in s, 13 in ms and 16 in us"
-                    .to_owned(),
-                false => format_micros(micros),
-            };
-            say(&format!(
-                "warning: {flag} is in the future ({cause}), so {effect}"
-            ));
+        match *self {
+            StartAt::Time(TimeSpec::At(micros)) if micros > limit => {
+                let cause = match micros / 100 > limit {
+                    true => "check the unit: a Unix time has 10 digits in s, 13 in ms and 16 in us"
+                        .to_owned(),
+                    false => format_micros(micros),
+                };
+                Err(format!(
+                    "--from is in the future ({cause}); --from end skips every stored message"
+                ))
+            }
+            _ => Ok(()),
         }
     }
 

@@ -49,8 +49,7 @@ pub async fn run(context: &Context, mut args: ConsumeArgs) -> Result<(), CliErro
     };
     args.topics.sort();
     args.topics.dedup();
-    args.from
-        .warn_if_future("--from", "every stored message is skipped");
+    args.from.check_not_future().map_err(CliError::Usage)?;
     let format = match args.format {
         Some(_) if context.format_is_wish => Format::Table,
         _ => context.streaming_format()?,

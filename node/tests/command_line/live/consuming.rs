@@ -48,6 +48,16 @@ fn a_trimmed_position_fails_without_a_group_too() {
 }
 
 #[test]
+fn a_start_in_the_future_is_refused() {
+    let live = with_numbers(3);
+    for flags in ["--from @1700000000000s -g g", "--from @2999-01-01"] {
+        let output = live.run(&format!("consume t -e {flags}"), "");
+        assert_reports(&output, 2, "--from is in the future");
+    }
+    assert_eq!(live.ok("consume t -e -g g"), numbers(0..3));
+}
+
+#[test]
 fn an_added_partition_is_read_from_its_beginning() {
     let live = with_numbers(1);
     let spawn = |line| Process::spawn(&mut live.command(line));

@@ -93,8 +93,10 @@ impl GrowthWatch {
         let task = tokio::spawn(async move {
             loop {
                 sleep(LOOK_UP_EVERY).await;
-                // The readers report a topic that is gone, and a cluster that is down.
-                if let Ok(found) = client.topic_ids(&topic, known.topic).await
+                // Confirmed, since a server that is cut off would never show the growth. The readers report a topic that is
+                // gone, and a cluster that is down.
+                let found = client.topic_to_read(&topic).await;
+                if let Ok(found) = found.map(|topic| TopicIds::of(&topic))
                     && found.has_grown_from(&known)
                 {
                     known = found.clone();

@@ -109,6 +109,13 @@ async fn failing_back_as_the_page_says_loses_and_doubles_nothing() {
         standby.servers().join(",")
     );
     says(&main, &copy, 1, "append` has not finished");
+    let append = format!(
+        "mirror fail-back append {}/old-main",
+        standby.dir().display()
+    );
+    let grow = "topic add-partitions grown --total 2 --move-keys";
+    says(&standby, &append, 1, grow);
+    ok(&standby, grow);
     for name in ["failback-append", "failback-save", "failback-append"] {
         step(&main, &standby, name);
     }

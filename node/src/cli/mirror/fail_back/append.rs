@@ -146,10 +146,7 @@ impl Appending<'_> {
         let here = client.admin().get_topic(&target).await?;
         if here.partitions.len() < topic.lags.len() {
             let total = u32::try_from(topic.lags.len()).unwrap_or(u32::MAX);
-            let grown = client
-                .admin()
-                .add_partitions_moving_keys(&target, total)
-                .await?;
+            let grown = client.admin().add_partitions(&target, total, false).await?;
             output::say(&format!(
                 "topic {target} has {total} partitions now, as in the old cluster"
             ));

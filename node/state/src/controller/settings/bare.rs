@@ -36,7 +36,7 @@ const LIMITS: [(&Row, &Doubtful); 5] = [
 
 fn doubtful(name: &str, value: &str) -> Option<(u64, &'static Doubtful)> {
     let (_, doubtful) = LIMITS.into_iter().find(|(row, _)| row.is_named(name))?;
-    let number = value.replace('_', "").parse().ok()?;
+    let number = value.trim().replace('_', "").parse().ok()?;
     let is_doubtful = doubtful.numbers.contains(&number);
     is_doubtful.then_some((number, doubtful))
 }
@@ -97,6 +97,7 @@ mod tests {
             ("min_compaction_lag_ms", "30", "30ms"),
             ("max.compaction.lag.ms", "007", "7ms"),
             ("retention.bytes", "0", "0B"),
+            ("retention.bytes", "10 ", "10B"),
             ("retention_bytes", "65_535", "65535B"),
         ] {
             let bare = one(name, value);

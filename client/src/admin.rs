@@ -189,7 +189,7 @@ impl Admin {
     ///
     /// # Errors
     /// `TOPIC_NOT_FOUND`, `INVALID_ARGUMENT` for a bad setting, `CONFIRMATION_REQUIRED` if the change would delete stored
-    /// messages, or another of the [common errors](ClientError#common-errors).
+    /// messages or move keys that something relies on, or another of the [common errors](ClientError#common-errors).
     /// If the outcome is unknown, the settings may have changed; repeating the call is safe.
     pub async fn update_topic(
         &self,
@@ -215,15 +215,15 @@ impl Admin {
             name: name.to_owned(),
             set,
             unset,
-            accept_deletion: false,
+            ..Default::default()
         };
-        self.client.ask_with(request, self.policy()).await
+        self.update_topic_with(request).await
     }
 
     /// As [`Admin::update_topic_with_warnings`], also if the change deletes stored messages.
     ///
     /// # Errors
-    /// Those of [`Admin::update_topic`], except `CONFIRMATION_REQUIRED`.
+    /// Those of [`Admin::update_topic`].
     pub async fn update_topic_accepting_deletion(
         &self,
         name: &str,
@@ -235,11 +235,23 @@ impl Admin {
             set,
             unset,
             accept_deletion: true,
+            move_keys: false,
         };
+        self.update_topic_with(request).await
+    }
+
+    /// As [`Admin::update_topic_with_warnings`], with a request that says which losses it accepts.
+    ///
+    /// # Errors
+    /// Those of [`Admin::update_topic`].
+    pub async fn update_topic_with(
+        &self,
+        request: v1::UpdateTopicRequest,
+    ) -> Result<v1::UpdateTopicResponse, ClientError> {
         self.client.ask_with(request, self.policy()).await
     }
 
-    /// What [`Admin::update_topic_accepting_deletion`] would return. Changes nothing.
+    /// What [`Admin::update_topic_with`] would return if it accepted every loss. Changes nothing.
     ///
     /// # Errors
     /// Those of [`Admin::update_topic`], or the code `Unimplemented` from a server that is too old.

@@ -178,6 +178,8 @@ async fn a_change_that_deletes_messages_says_how_many() {
         said.contains("plus an unknown amount in 1 partition(s)")
     })
     .await;
+    let unasked = try_run(&cluster, "topic alter single --set retention_ms=7d").2;
+    assert_has(&unasked, "--yes is required");
 }
 
 /// `topic apply` of one topic with one setting.

@@ -63,9 +63,9 @@ macro_rules! with_calls {
                 get_topic(GetTopicRequest) -> GetTopicResponse { visible_topic, needs [(Describe, Topic(&r.name))] }
                 list_topics(ListTopicsRequest) -> ListTopicsResponse { visible_topics, needs ANY_USER }
                 update_topic(UpdateTopicRequest) -> UpdateTopicResponse
-                    { admin.update_topic, needs [(AlterConfigs, Topic(&r.name))], audit whole(r) }
+                    { changed_topic, needs [(AlterConfigs, Topic(&r.name))], audit whole(r) }
                 preview_topic_update(PreviewTopicUpdateRequest) -> UpdateTopicResponse
-                    { admin.preview_topic_update, needs [(AlterConfigs, Topic(&r.name))] }
+                    { previewed_change, needs [(AlterConfigs, Topic(&r.name))] }
                 delete_topic(DeleteTopicRequest) -> DeleteTopicResponse
                     { admin.delete_topic, needs [(Delete, WholeTopic(&r.name))], audit whole(r) }
                 // Kafka Streams trims each partition of its repartition topics twice a minute.

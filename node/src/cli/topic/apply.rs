@@ -31,7 +31,7 @@ pub struct ApplyArgs {
     /// Show the result without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// Also add partitions where that breaks compaction or a queue's key order, since keys then map to other partitions
+    /// Also add partitions or change the partitioner where that breaks compaction or a queue's key order
     #[arg(long)]
     move_keys: bool,
     /// Also change settings where that deletes stored messages, without asking
@@ -369,11 +369,7 @@ async fn objection_to_settings(
         }
         preview => preview?,
     };
-    // An older server neither tells whether they are stored, nor refuses the step.
-    let objects = match preview.deletes_stored {
-        Some(deletes_stored) => deletes_stored && !asks,
-        None => !preview.deletes.is_empty(),
-    };
+    let objects = super::deletes_stored(&preview) && !asks;
     let alter = suggest("topic alter").arg(name);
     let unprotect = match is_protected(&wanted.settings) {
         true => format!("{} && ", alter.clone().flag("--unset", PROTECTED.name)),
@@ -446,7 +442,16 @@ async fn take(
             let (set, unset) = (with_units(&set), Vec::new());
             let changed = match dry_run {
                 true => admin.preview_topic_update(name, set, unset).await?,
-                false => super::update(context, name, set, unset, args.yes).await?,
+                false => {
+                    let request = v1::UpdateTopicRequest {
+                        name: name.clone(),
+                        set,
+                        unset,
+                        accept_deletion: args.yes,
+                        move_keys: args.move_keys,
+                    };
+                    super::update(context, request).await?
+                }
             };
             changed.warnings
         }

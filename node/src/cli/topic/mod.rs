@@ -18,13 +18,10 @@ use clap::{ArgGroup, Args, Subcommand};
 use imprint_client::{ClientError, Code, NewTopic, v1};
 use imprint_node_state::controller::redundancy;
 use imprint_node_state::controller::settings::{self, ROWS, TRANSACTIONS};
-use imprint_node_state::{
-    failure::{Reason, Subreason},
-    retention::format,
-};
+use imprint_node_state::{failure::Reason, retention::format};
 use imprint_proto::limits::MAX_PARTITIONS_PER_TOPIC;
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 /// What to do with topics.
 #[derive(Debug, Subcommand)]
@@ -101,6 +98,9 @@ pub struct AlterArgs {
     /// Skip the confirmation of a change that deletes stored messages
     #[arg(long, short = 'y')]
     yes: bool,
+    /// Also change the partitioner where that breaks compaction or a queue's key order
+    #[arg(long)]
+    move_keys: bool,
 }
 
 /// `imprint topic delete`.
@@ -291,7 +291,16 @@ async fn alter(context: &Context, args: AlterArgs) -> Result<(), CliError> {
                 )),
                 _ => error.into(),
             })?,
-        false => update(context, &args.name, set, args.unset, args.yes).await?,
+        false => {
+            let request = v1::UpdateTopicRequest {
+                name: args.name,
+                set,
+                unset: args.unset,
+                accept_deletion: args.yes,
+                move_keys: args.move_keys,
+            };
+            update(context, request).await?
+        }
     };
     warn(&reply.warnings);
     let topic = reply.topic.unwrap_or_default();
@@ -315,25 +324,31 @@ async fn alter(context: &Context, args: AlterArgs) -> Result<(), CliError> {
 /// Changes settings, and asks first if the cluster says that this deletes stored messages.
 async fn update(
     context: &Context,
-    name: &str,
-    set: HashMap<String, String>,
-    unset: Vec<String>,
-    yes: bool,
+    mut request: v1::UpdateTopicRequest,
 ) -> Result<v1::UpdateTopicResponse, CliError> {
-    let admin = context.admin();
-    if !yes {
-        let careful = admin.update_topic_with_warnings(name, set.clone(), unset.clone());
-        match careful.await {
-            Err(error) if error.reason() == Some(Subreason::ConfirmationRequired.name()) => {}
-            reply => return Ok(reply?),
+    let (admin, name) = (context.admin(), &request.name);
+    if !request.accept_deletion {
+        let (set, unset) = (request.set.clone(), request.unset.clone());
+        match admin.preview_topic_update(name, set, unset).await {
+            Ok(preview) if deletes_stored(&preview) => {
+                let deletes = preview.deletes.join(", and ");
+                let question =
+                    format!("In topic {name}, this deletes {deletes}. Change its settings?");
+                context.confirm(&question, false)?;
+                request.accept_deletion = true;
+            }
+            Err(error) if error.is_transient() => return Err(error.into()),
+            // The change meets the same refusal, and the audit log records it.
+            _ => {}
         }
-        let preview = admin.preview_topic_update(name, set.clone(), unset.clone());
-        let deletes = preview.await?.deletes.join(", and ");
-        let question = format!("In topic {name}, this deletes {deletes}. Change its settings?");
-        context.confirm(&question, false)?;
     }
-    let accepted = admin.update_topic_accepting_deletion(name, set, unset);
-    Ok(accepted.await?)
+    Ok(admin.update_topic_with(request).await?)
+}
+
+/// A server up to 0.1.8 refuses no such change, and only warns of it.
+fn deletes_stored(preview: &v1::UpdateTopicResponse) -> bool {
+    let has_warned = !preview.deletes.is_empty() && !preview.warnings.is_empty();
+    preview.deletes_stored.unwrap_or(has_warned)
 }
 
 async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), CliError> {

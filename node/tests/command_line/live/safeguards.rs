@@ -100,6 +100,41 @@ fn a_lower_limit_that_deletes_nothing_asks_nothing() {
 }
 
 #[test]
+fn another_partitioner_moves_the_keys_of_a_table_or_an_ordered_queue_only_if_told() {
+    let live = Live::start(1);
+    live.ok("topic create table unsettled empty -p 3 --set cleanup.policy=compact");
+    live.ok("topic create jobs plain -p 3");
+    live.ok("group configure q --order key --topics jobs");
+    let keys = String::from_iter((0..60).map(|key| format!("key{key}:v\n")));
+    for topic in ["table", "jobs", "plain", "unsettled --partitioner crc32"] {
+        live.pipe(&format!("produce {topic} -K :"), &keys);
+    }
+    for (topic, says) in [
+        ("table", "compaction then keeps their old values"),
+        ("unsettled", "compaction then keeps their old values"),
+        ("jobs", "in queue \"q\""),
+    ] {
+        let before = settings(&live, topic);
+        let alter = format!("topic alter {topic} --set partitioner=xxh3");
+        assert_reports(&live.run(&format!("{alter} --dry-run"), ""), 0, says);
+        assert_reports(&live.run(&format!("{alter} --yes"), ""), 1, says);
+        let listed = file(topic, json!({ "partitioner": "xxh3" }));
+        assert_reports(&live.run("topic apply -", &listed), 1, "--move-keys");
+        assert_eq!(settings(&live, topic), before);
+    }
+    for topic in ["unsettled", "empty", "plain"] {
+        let output = live.run(&format!("topic alter {topic} --set partitioner=crc32"), "");
+        assert_eq!((status(&output), stderr(&output)), (0, String::new()));
+    }
+    live.ok("topic alter table --set partitioner=xxh3 --move-keys");
+    let listed = file("jobs", json!({ "partitioner": "xxh3" }));
+    live.pipe("topic apply - --move-keys", &listed);
+    for topic in ["table", "jobs"] {
+        assert_eq!(settings(&live, topic)["partitioner"], "xxh3");
+    }
+}
+
+#[test]
 fn a_protected_topic_keeps_its_replicas() {
     let live = Live::start(3);
     live.ok("topic create t -r 2 --set protected=true");

@@ -43,7 +43,7 @@ impl Admin {
             name,
             set,
             unset,
-            accept_deletion: true,
+            ..Default::default()
         };
         let update = self.update_command(request, context).await?;
         self.node.check_formed()?;

@@ -4,16 +4,17 @@
 mod activity;
 mod describe_node;
 mod keys;
+mod moved_keys;
 mod partitions;
 mod rights;
 mod streams;
 mod topics;
 
-use super::{Core, Items, Polled, backup::Backups, queues::moved_keys::Grower};
+use super::{Core, Items, Polled, backup::Backups};
 use crate::{
     access::{Resource, Right},
     config::Limits,
-    controller::{ControllerState, assignment::Assignments, configs::ChangeConfigs},
+    controller::{ControllerState, configs::ChangeConfigs},
     failure::Failure,
     metrics::Metrics,
     permits::Budget,
@@ -93,36 +94,6 @@ impl Core {
         let mut response = self.admin.list_topics(request, context).await?;
         self.hide_settings(&mut response.topics, context);
         Ok(response)
-    }
-
-    pub(super) async fn grown_topic(
-        &self,
-        request: v1::AddPartitionsRequest,
-        context: &CallContext,
-    ) -> Result<v1::AddPartitionsResponse, Failure> {
-        let checked = self.check_growth(&request, Vec::new(), Grower::Native, context);
-        let key_warnings = Box::pin(checked).await?;
-        let mut response = self.admin.add_partitions(request, context).await?;
-        response.key_warnings = key_warnings;
-        response.warnings.extend_from_slice(&response.key_warnings);
-        self.hide_settings(&mut response.topic, context);
-        Ok(response)
-    }
-
-    /// Returns what the growth breaks by moving keys, unless that or anything else refuses it.
-    async fn check_growth(
-        &self,
-        request: &v1::AddPartitionsRequest,
-        assignments: Assignments,
-        grower: Grower,
-        context: &CallContext,
-    ) -> Result<Vec<String>, Failure> {
-        let trial = v1::AddPartitionsRequest {
-            dry_run: true,
-            ..request.clone()
-        };
-        self.admin.grow(trial, assignments, context).await?;
-        self.queues.check_moved_keys(request, grower, context).await
     }
 
     /// A caller who may not see a topic's settings gets only the one that producers need.

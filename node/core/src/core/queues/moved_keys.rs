@@ -1,4 +1,4 @@
-//! Finds what breaks when a topic gains partitions, so that its keys map to other ones.
+//! Finds what breaks when a topic's keys map to other partitions, since it gains some or gets another partitioner.
 //!
 //! Compaction and key order both work within a partition. They rely on all messages of a key being in the same one.
 
@@ -46,7 +46,13 @@ enum Reliance {
 }
 
 impl Reliance {
-    fn warning(&self, topic: &str, may: impl Fn(Right, Resource<'_>) -> bool) -> String {
+    /// `cause` is followed by the topic.
+    fn warning(
+        &self,
+        cause: &str,
+        topic: &str,
+        may: impl Fn(Right, Resource<'_>) -> bool,
+    ) -> String {
         let effect = match self {
             Self::Compaction if may(Right::DescribeConfigs, Resource::Topic(topic)) => {
                 "compaction then keeps their old values, even after a tombstone".to_owned()
@@ -59,7 +65,7 @@ impl Reliance {
             Self::Unknown => "it is unknown whether a queue with key order reads it".to_owned(),
             _ => "something that you may not describe relies on their places".to_owned(),
         };
-        format!("adding partitions to topic {topic:?} moves its keys, and {effect}")
+        format!("{cause} topic {topic:?} moves its keys, and {effect}")
     }
 }
 
@@ -71,18 +77,15 @@ impl Queues {
         grower: Grower,
         context: &CallContext,
     ) -> Result<Vec<String>, Failure> {
+        const CAUSE: &str = "adding partitions to";
         let (topic, dry_run) = (request.topic.as_str(), request.dry_run);
         let record = self.node.controller().topics.get(topic).cloned();
         let record = record.ok_or_else(|| Failure::topic_not_found(topic))?;
-        let as_node = || CallContext::node(ASK_WITHIN.min(context.left() / 3));
-        let mut reliances = self.reliances(&record, &as_node()).await;
-        if reliances.is_empty() || self.is_known_keyless(topic, &as_node()).await {
+        let reliances = self.broken_reliances(&record, context).await;
+        if reliances.is_empty() {
             return Ok(Vec::new());
         }
-        reliances.truncate(MAX_WARNINGS);
-        let may = |right, resource: Resource<'_>| self.node.access.may(context, right, resource);
-        let mut warnings = Vec::from_iter(reliances.iter().map(|one| one.warning(topic, may)));
-        warnings.dedup();
+        let warnings = self.warnings_of(&reliances, CAUSE, topic, context);
         if grower == Grower::Kafka && matches!(reliances[..], [Reliance::Compaction]) {
             let what = "more partitions through Kafka, since they move its keys";
             protection::check(&record, what).map_err(protection::failure)?;
@@ -97,9 +100,43 @@ impl Queues {
             )));
         }
         for reliance in reliances.iter().filter(|_| !dry_run) {
-            tracing::warn!("{}", reliance.warning(topic, |_, _| true));
+            tracing::warn!("{}", reliance.warning(CAUSE, topic, |_, _| true));
         }
         Ok(warnings)
+    }
+
+    /// What breaks if a topic with these settings gets another partitioner.
+    pub(in crate::core) async fn broken_by_partitioner(
+        &self,
+        topic: &TopicRecord,
+        context: &CallContext,
+    ) -> Vec<String> {
+        let broken = self.broken_reliances(topic, context).await;
+        self.warnings_of(&broken, "another partitioner for", &topic.name, context)
+    }
+
+    /// Empty for a topic without keys.
+    async fn broken_reliances(&self, topic: &TopicRecord, context: &CallContext) -> Vec<Reliance> {
+        let as_node = || CallContext::node(ASK_WITHIN.min(context.left() / 3));
+        let mut reliances = self.reliances(topic, &as_node()).await;
+        if reliances.is_empty() || self.is_known_keyless(&topic.name, &as_node()).await {
+            return Vec::new();
+        }
+        reliances.truncate(MAX_WARNINGS);
+        reliances
+    }
+
+    fn warnings_of(
+        &self,
+        broken: &[Reliance],
+        cause: &str,
+        topic: &str,
+        context: &CallContext,
+    ) -> Vec<String> {
+        let may = |right, resource: Resource<'_>| self.node.access.may(context, right, resource);
+        let mut warnings = Vec::from_iter(broken.iter().map(|one| one.warning(cause, topic, may)));
+        warnings.dedup();
+        warnings
     }
 
     async fn reliances(&self, topic: &TopicRecord, context: &CallContext) -> Vec<Reliance> {

@@ -31,6 +31,7 @@ async fn set_at(cluster: &FakeCluster, node: u64, settings: &[(&str, String)]) {
         set: crate::controller::settings::with_units(&set.collect()),
         unset: Vec::new(),
         accept_deletion: true,
+        move_keys: false,
     };
     let updated = cluster.core(node).update_topic(request, &context()).await;
     updated.expect("updated");

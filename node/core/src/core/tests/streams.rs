@@ -599,6 +599,7 @@ async fn a_stale_replica_leaves_a_compacted_topic_to_the_others() {
         set: [("cleanup_policy".into(), "compact".into())].into(),
         unset: Vec::new(),
         accept_deletion: true,
+        move_keys: false,
     };
     let stale = cluster.core(3);
     stale.update_topic(compact, &context()).await.expect("set");

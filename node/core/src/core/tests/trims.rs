@@ -9,6 +9,7 @@ fn update(set: &[(&str, &str)], unset: &[&str]) -> v1::UpdateTopicRequest {
         set: set.collect(),
         unset: unset.iter().map(ToString::to_string).collect(),
         accept_deletion: false,
+        move_keys: false,
     }
 }
 

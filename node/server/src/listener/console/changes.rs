@@ -43,6 +43,7 @@ pub(super) async fn update_topic(
                     set,
                     unset,
                     accept_deletion,
+                    move_keys: false,
                 },
                 None,
                 context,

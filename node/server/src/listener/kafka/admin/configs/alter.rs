@@ -310,6 +310,7 @@ impl<'a> Alter<'a> {
             set: with_units(&change.set),
             unset: change.unset,
             accept_deletion: true,
+            move_keys: false,
         };
         match self.validate_only {
             true => core

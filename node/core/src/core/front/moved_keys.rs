@@ -1,0 +1,98 @@
+//! The calls that can move a topic's keys: more partitions, and another partitioner. Each first asks what relies on their places.
+
+use crate::{
+    controller::{assignment::Assignments, settings::PARTITIONER},
+    core::{Core, queues::moved_keys::Grower},
+    failure::{Failure, Subreason},
+    request::context::CallContext,
+};
+use imprint_proto::v1;
+
+impl Core {
+    pub(in crate::core) async fn grown_topic(
+        &self,
+        request: v1::AddPartitionsRequest,
+        context: &CallContext,
+    ) -> Result<v1::AddPartitionsResponse, Failure> {
+        let checked = self.check_growth(&request, Vec::new(), Grower::Native, context);
+        let key_warnings = Box::pin(checked).await?;
+        let mut response = self.admin.add_partitions(request, context).await?;
+        response.key_warnings = key_warnings;
+        response.warnings.extend_from_slice(&response.key_warnings);
+        self.hide_settings(&mut response.topic, context);
+        Ok(response)
+    }
+
+    /// Returns what the growth breaks by moving keys, unless that or anything else refuses it.
+    pub(super) async fn check_growth(
+        &self,
+        request: &v1::AddPartitionsRequest,
+        assignments: Assignments,
+        grower: Grower,
+        context: &CallContext,
+    ) -> Result<Vec<String>, Failure> {
+        let trial = v1::AddPartitionsRequest {
+            dry_run: true,
+            ..request.clone()
+        };
+        self.admin.grow(trial, assignments, context).await?;
+        self.queues.check_moved_keys(request, grower, context).await
+    }
+
+    pub(in crate::core) async fn changed_topic(
+        &self,
+        request: v1::UpdateTopicRequest,
+        context: &CallContext,
+    ) -> Result<v1::UpdateTopicResponse, Failure> {
+        let broken = Box::pin(self.broken_by_partitioner(request.clone(), context)).await?;
+        if !broken.is_empty() && !request.move_keys {
+            return Err(Subreason::ConfirmationRequired.failure(format!(
+                "{}. To accept that, pass --move-keys to `imprint topic alter` or `apply` (move_keys in gRPC)",
+                broken.join(", and ")
+            )));
+        }
+        let mut response = self.admin.update_topic(request, context).await?;
+        response.warnings.extend(broken);
+        Ok(response)
+    }
+
+    pub(in crate::core) async fn previewed_change(
+        &self,
+        request: v1::PreviewTopicUpdateRequest,
+        context: &CallContext,
+    ) -> Result<v1::UpdateTopicResponse, Failure> {
+        let change = v1::UpdateTopicRequest {
+            name: request.name.clone(),
+            set: request.set.clone(),
+            unset: request.unset.clone(),
+            ..Default::default()
+        };
+        let mut response = self.admin.preview_topic_update(request, context).await?;
+        let broken = Box::pin(self.broken_by_partitioner(change, context)).await?;
+        response.warnings.extend(broken);
+        Ok(response)
+    }
+
+    /// What breaks if the change names another hash than the one that placed the stored keys.
+    async fn broken_by_partitioner(
+        &self,
+        request: v1::UpdateTopicRequest,
+        context: &CallContext,
+    ) -> Result<Vec<String>, Failure> {
+        let mut names = request.set.keys();
+        if !names.any(|name| name.eq_ignore_ascii_case(PARTITIONER.name)) {
+            return Ok(Vec::new());
+        }
+        let update = self.admin.update_command(request, context).await?;
+        self.node.check_formed()?;
+        self.router.catch_up_with_controller(context).await?;
+        let (before, after) = self.admin.try_update(update)?;
+        let is_new = |hash: &&str| before.partitioner() != Some(hash) && after.partitions.len() > 1;
+        match after.partitioner().filter(is_new) {
+            Some(hash) if hash != self.fetch.key_hash(&before).await => {
+                Ok(self.queues.broken_by_partitioner(&after, context).await)
+            }
+            _ => Ok(Vec::new()),
+        }
+    }
+}

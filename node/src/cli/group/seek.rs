@@ -4,10 +4,13 @@ use crate::cli::args::PartitionArgs;
 use crate::cli::context::Context;
 use crate::cli::exit::{CliError, several};
 use crate::cli::output::{self, or_dash, table};
-use crate::cli::time::{StartAt, now_micros};
+use crate::cli::time::{StartAt, TimeSpec, now_micros};
 use clap::{Args, ValueEnum};
 use imprint_client::{Position, SeekGroup, ShiftGroup, v1};
 use serde_json::{Value, json};
+
+/// A record's timestamp may be this far from its append, by batching, retries and clock skew.
+const CLOCKS_AGREE_US: u64 = 60_000_000;
 
 #[derive(Clone, Copy)]
 pub(super) enum Kind {
@@ -65,9 +68,9 @@ pub struct SeekArgs {
         conflicts_with = "to"
     )]
     shift_by: Option<i64>,
-    /// The clock by which a time is found
-    #[arg(long, value_name = "CLOCK", value_enum, ignore_case = true, default_value_t = Time::Server)]
-    time: Time,
+    /// The clock by which a time is found; required if the two are over a minute apart there, and otherwise `server`
+    #[arg(long, value_name = "CLOCK", value_enum, ignore_case = true)]
+    time: Option<Time>,
     /// Skip the confirmation
     #[arg(long, short = 'y')]
     yes: bool,
@@ -80,10 +83,9 @@ pub struct SeekArgs {
 pub(super) async fn run(context: &Context, args: SeekArgs, kind: Kind) -> Result<(), CliError> {
     let target = args.to.clone().or(args.shift_by.map(Target::Shift));
     let target = target.ok_or_else(|| CliError::Usage("--to is required".to_owned()))?;
-    let call = |dry_run| call(context, &args, &target, kind, dry_run);
     if !args.dry_run {
-        if matches!(target, Target::At(StartAt::Time(_))) {
-            warn_of_other_clock(&call(true).await?);
+        if let (Target::At(StartAt::Time(time)), None) = (&target, args.time) {
+            check_clocks_agree(context, &args, kind, time.resolve(now_micros())).await?;
         }
         let SeekArgs { group, topic, .. } = &args;
         let question = match kind {
@@ -96,7 +98,7 @@ pub(super) async fn run(context: &Context, args: SeekArgs, kind: Kind) -> Result
         };
         context.confirm(&question, args.yes)?;
     }
-    let results = call(args.dry_run).await?;
+    let results = call(context, &args, &target, kind, args.dry_run).await?;
     let value: Value = results.iter().map(result_value).collect();
     output::document(context.format, &value, || table(&results, args.dry_run))?;
     let failures = results.iter().filter(|one| !one.reason.is_empty());
@@ -116,7 +118,7 @@ async fn call(
 ) -> Result<Vec<v1::SeekResult>, CliError> {
     let (groups, queues) = (context.client.groups(), context.client.queues());
     let (group, topic) = (args.group.clone(), args.topic.clone());
-    let (partitions, time) = (args.partitions.numbers(), args.time);
+    let (partitions, time) = (args.partitions.numbers(), args.time.unwrap_or(Time::Server));
     let seek = match target {
         Target::At(at) => SeekGroup {
             group,
@@ -161,16 +163,33 @@ fn both_offsets(one: &v1::SeekResult) -> Option<(u64, u64)> {
     both.filter(|(server, record)| server != record)
 }
 
-fn warn_of_other_clock(planned: &[v1::SeekResult]) {
-    let mut differing = planned
-        .iter()
-        .filter_map(|one| Some((one, both_offsets(one)?)));
-    if let Some((one, (server, record))) = differing.next() {
-        output::say(&format!(
-            "warning: in {}/{} that time is offset {server} by --time server, and {record} by --time record; --dry-run shows all",
-            one.topic, one.partition
-        ));
+/// After an import or a migration, the clock that was not meant would replay or skip all that was copied.
+async fn check_clocks_agree(
+    context: &Context,
+    args: &SeekArgs,
+    kind: Kind,
+    time_us: u64,
+) -> Result<(), CliError> {
+    let plan = async |time_us| {
+        let target = Target::At(StartAt::Time(TimeSpec::At(time_us)));
+        call(context, args, &target, kind, true).await
+    };
+    let planned = plan(time_us).await?;
+    if planned.iter().all(|one| both_offsets(one).is_none()) {
+        return Ok(());
     }
+    let earlier = plan(time_us.saturating_sub(CLOCKS_AGREE_US)).await?;
+    for (one, earlier) in planned.iter().zip(earlier) {
+        if let Some((server, record)) = both_offsets(one)
+            && earlier.server_time_offset.max(earlier.record_time_offset) > Some(server.min(record))
+        {
+            return Err(CliError::Usage(format!(
+                "in {}/{} that time is offset {server} by --time server, and {record} by --time record: choose one; --dry-run shows all",
+                one.topic, one.partition
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn result_value(one: &v1::SeekResult) -> Value {

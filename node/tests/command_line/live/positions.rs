@@ -76,6 +76,29 @@ fn a_plus_counts_from_the_present_offset_or_is_refused() {
 }
 
 #[test]
+fn a_seek_to_a_time_needs_its_clock_only_where_the_two_are_far_apart() {
+    let live = Live::start(1);
+    live.ok("topic create t");
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis();
+    let import = |ago_ms: u128| {
+        let line = format!(r#"{{"payload": "m", "ts": {}}}"#, now - ago_ms);
+        live.pipe("produce t --input json --keep-timestamps", &line);
+    };
+    import(86_400_000);
+    import(20_000);
+    for verb in ["seek g", "reset q"] {
+        let line = |flags: &str| format!("group {verb} t -y --to @{}ms {flags}", now - 10_000);
+        let refused = live.run(line("").trim_end(), "");
+        assert_reports(&refused, 2, "0 by --time server, and 2 by --time record");
+        assert_eq!(live.json(&line("--time server"))[0]["next_offset"], 0);
+        assert_eq!(live.json(&line("--time record"))[0]["next_offset"], 2);
+    }
+    live.ok("topic trim t -y --before 1");
+    let line = format!("group seek g t -y --to @{}ms", now - 10_000);
+    assert_eq!(live.json(&line)[0]["next_offset"], 1);
+}
+
+#[test]
 fn a_queue_that_starts_at_the_end_gets_all_of_an_open_transaction() {
     let live = Live::start(1);
     live.ok("topic create t");

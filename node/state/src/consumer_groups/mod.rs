@@ -61,7 +61,7 @@ mod tests;
 
 pub use crate::controller::GROUPS_TOPIC;
 pub use crate::replicated::NotProposed;
-pub use abandoned::{ABANDONED_AFTER, LogStarts};
+pub use abandoned::{ABANDONED_AFTER, FLOODED_PERCENT, LogStarts};
 pub use command::{
     Answer, Command, CommitOffsets, DeleteGroup, FollowTopics, JoinGroup, LeaveGroup, NewOffset,
     Refusal, ReleasePartitions, TopicFacts, TopicOffsets, TopicSlots,

@@ -1,7 +1,7 @@
 //! The compact form of a consumer group without members: only its committed offsets take memory.
 //!
 //! A group with members needs a [`Slot`] for every partition of its topics. Without members most of them may be blank, and
-//! such groups pile up until they expire. So from logical version 4 the state packs them between commands: [`Topic::slots`] is
+//! such groups pile up. So from logical version 4 the state packs them between commands: [`Topic::slots`] is
 //! then empty. Read a group through the methods here, which serve both forms.
 
 use super::{Group, Slot, Topic};

@@ -10,7 +10,7 @@ use crate::{
         users::{MAX_ACLS, MAX_TOKENS, MAX_USERS},
     },
     config::{keys, memory_for_replicas},
-    consumer_groups::pending::MAX_PENDING_BYTES,
+    consumer_groups::{FLOODED_PERCENT, pending::MAX_PENDING_BYTES},
     controller::{GROUPS_TOPIC, QUEUES_TOPIC, SCHEMAS_TOPIC, TRANSACTIONS_TOPIC, TopicRecord},
     core::{coordinator::driver::changed_topics, local::LocalNode, routing::lookup::partitions_of},
     metrics::StreamKind,
@@ -24,6 +24,8 @@ use imprint_proto::{ids::GroupId, limits::MAX_PRODUCER_NAMES};
 const WARNING_PERCENT: u64 = 80;
 /// Refusals begin a little below 100%, where the next request does not fit.
 const PROBLEM_PERCENT: u64 = 95;
+// Health warns before a group loses offsets that it could resume, and a flood of abandoned groups is no problem.
+const _: () = assert!(WARNING_PERCENT < FLOODED_PERCENT && FLOODED_PERCENT < PROBLEM_PERCENT);
 /// A full producer table refuses nobody, so it is only ever a warning. The same holds for the replicas' memory.
 const PRODUCERS: &str = "producers";
 const REPLICA_MEMORY: &str = "replica_memory_bytes";
@@ -192,12 +194,17 @@ impl Health {
                 }
             });
         }
+        let remedy = match self.node.settings.get(keys::GROUPS_FORGET_AFTER) {
+            Some(_) => {
+                "delete unused consumer groups, lower groups.forget_after or raise groups.max_state_bytes"
+            }
+            None => {
+                "delete unused consumer groups, set groups.forget_after or raise groups.max_state_bytes; \
+                     near the limit, abandoned groups with generated names lose their offsets"
+            }
+        };
         vec![
-            fullest(
-                GROUP_STATE,
-                bytes,
-                "delete unused consumer groups or raise groups.max_state_bytes",
-            ),
+            fullest(GROUP_STATE, bytes, remedy),
             fullest("group_members", members, "raise groups.max_members"),
             fullest(
                 "group_partitions",

@@ -82,12 +82,24 @@ fn evictions(state: &GroupsState, starts: &LogStarts) -> Vec<String> {
     chosen.into_iter().map(|(name, _)| name.clone()).collect()
 }
 
-#[test]
-fn a_share_of_100_000_abandoned_groups_that_does_not_fit_evicts_only_its_oldest() {
+fn percent_full(state: &GroupsState) -> u64 {
+    state.bytes() * 100 / state.new_group_limit()
+}
+
+/// Adds a partition's share of 100,000 groups, which does not fit, after some named ones.
+fn flood(name: impl Fn(u64) -> String) {
+    let named = [
+        "billing",
+        "prod-billing",
+        "tenant-1",
+        "tenant-2",
+        "reader-7",
+    ];
     let mut state = limited();
-    commit_all(&mut state, "billing", 0);
+    for group in named {
+        commit_all(&mut state, group, 0);
+    }
     let share = 100_000 / u64::from(GROUPS_PARTITIONS);
-    let name = |number: u64| format!("console-consumer-{number}");
     for number in 1..=share {
         commit_all(&mut state, &name(number), number);
         if number % 500 == 0 {
@@ -99,17 +111,44 @@ fn a_share_of_100_000_abandoned_groups_that_does_not_fit_evicts_only_its_oldest(
                 };
                 state.delete(&delete).unwrap();
             }
-            assert_eq!(state.crowding(), 0);
         }
     }
-    let kept = state.groups().len() as u64 - 1;
-    assert!((7000..8000).contains(&kept), "{kept}");
-    assert!(state.group("billing").is_some());
-    assert!((share - kept + 1..=share).all(|number| state.group(&name(number)).is_some()));
+    assert!((89..=90).contains(&percent_full(&state)));
+    assert!(named.iter().all(|group| state.group(group).is_some()));
+    assert!((share - 4000..=share).all(|number| state.group(&name(number)).is_some()));
 }
 
 #[test]
-fn a_group_that_retention_has_passed_gives_way_first() {
+fn a_flood_of_100_000_abandoned_groups_evicts_only_its_own() {
+    let scrambled = |number: u64| number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let letters = |number| {
+        let bytes = scrambled(number).to_be_bytes();
+        String::from_iter(bytes.map(|byte| char::from(b'a' + byte % 26)))
+    };
+    flood(|number| format!("prod-{}", 1_000_000 + number));
+    flood(|number| format!("{:016x}", scrambled(number)));
+    flood(|number| format!("reader-{}", letters(number)));
+}
+
+#[test]
+fn recent_groups_evict_no_abandoned_group_that_has_a_name_of_its_own() {
+    let mut state = limited();
+    let names = Vec::from_iter((1..=20).map(|length| "job".repeat(length)));
+    for name in &names {
+        commit_all(&mut state, name, 0);
+    }
+    commit_all(&mut state, "recent", 1);
+    state.set_limits(GroupLimits {
+        state_bytes: state.bytes(),
+        ..state.limits().unwrap()
+    });
+    let abandoned = state.groups().iter().filter(|(name, _)| *name != "recent");
+    let chosen = state.choose_evictions(abandoned.collect(), &LogStarts::new());
+    assert_eq!(chosen.len(), 0);
+}
+
+#[test]
+fn only_a_group_that_retention_has_passed_gives_way_before_health_warns() {
     let mut state = limited();
     for (group, next_offset) in [("old-1", 5), ("old-2", 5), ("passed", 4)] {
         state.apply(&commit(group, 1, 0, next_offset), 10 - next_offset);
@@ -119,7 +158,7 @@ fn a_group_that_retention_has_passed_gives_way_first() {
         ..state.limits().unwrap()
     });
     assert_eq!(evictions(&state, &[((1, 0), 5)].into()), ["passed"]);
-    assert_eq!(evictions(&state, &LogStarts::new()), ["old-2"]);
+    assert!(evictions(&state, &LogStarts::new()).is_empty());
 }
 
 #[test]

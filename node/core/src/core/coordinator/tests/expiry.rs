@@ -73,7 +73,10 @@ async fn abandoned_groups_give_way_to_new_ones_but_recent_groups_do_not() {
     let shard = (cluster.core(1).parts.shards).of(GroupId(log_of_g(&cluster).id));
     stamp_commits(&cluster, 8 * DAY);
     assert_eq!(flood(&cluster, "console-consumer", 500).await.len(), 500);
-    assert!(shard.read(|state| state.bytes()) < LIMIT * 80 / 100);
+    tokio::time::sleep(SWEEPS).await;
+    assert!(shard.read(|state| state.bytes()) <= LIMIT * 90 / 100);
+    let warnings = cluster.core(1).health.capacity_warnings().concat();
+    assert!(warnings.contains("lose their offsets"), "{warnings}");
     let kept = shard.read(|state| state.groups().len()) as u64;
     assert_eq!(kept + evicted(&cluster), 501);
 

@@ -28,7 +28,7 @@ async fn ordered_queue(cluster: &Cluster, flags: &str, keys: &[u8]) -> Member {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_gets_no_later_message_of_a_key_that_failed() {
     let cluster = start_one_node(None).await;
-    ordered_queue(&cluster, "", b"aababab").await;
+    ordered_queue(&cluster, "--on-exhausted drop", b"aababab").await;
     // Offset 0 fails until the other key has ended, and offset 3 is rejected.
     let job = r#"echo "$IMPRINT_OFFSET"
         case $IMPRINT_OFFSET in 0) test -e "$0/ended";; 3) exit 65;; 6) : >"$0/ended";; esac"#;
@@ -75,6 +75,53 @@ async fn a_restore_and_a_promotion_keep_the_mode_and_the_order() {
         let restored = start_one_node(None).await;
         ok(&restored, &format!("restore {vault} {part}"));
         assert_resumes(&restored).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restart_a_restore_and_a_promotion_keep_the_kept_messages_and_their_keys() {
+    let (_pair, vault) = (Cluster::lock_pair(), tempfile::TempDir::new().unwrap());
+    let mut main = start_one_node(None).await;
+    let member = ordered_queue(&main, "--max-deliveries 2 --backoff=", b"aab").await;
+    assert_eq!(member.receive(2).await, [(0, 1), (2, 1)]);
+    member.acknowledge(Accept, &[2]).await;
+    member.acknowledge(Release, &[0]).await;
+    assert_eq!(member.receive(1).await, [(0, 2)]);
+    member.acknowledge(Release, &[0]).await;
+    member.leave().await;
+    main.kill(1);
+    main.start_node(1);
+    main.wait_ready().await;
+    let vault = vault.path().display();
+    ok(&main, &format!("backup {vault}"));
+
+    let (standby, servers) = (start_one_node(None).await, main.servers().join(","));
+    let link = "--topics * --follow queues --all-resources";
+    ok(
+        &standby,
+        &format!("mirror create main --imprint {servers} {link}"),
+    );
+    wait_says(&standby, &format!("group describe {NAME}"), "are kept").await;
+    ok(&standby, "mirror promote --link main");
+    drop(main);
+    assert_keeps(&standby).await;
+    drop(standby);
+    for part in [String::new(), format!("--topic {NAME} --offsets")] {
+        let restored = start_one_node(None).await;
+        ok(&restored, &format!("restore {vault} {part}"));
+        assert_keeps(&restored).await;
+    }
+}
+
+/// Offset 0 is kept, 1 has its key, and 2 is finished.
+async fn assert_keeps(cluster: &Cluster) {
+    let member = Member::new(cluster, NAME, "next");
+    assert_eq!(member.poll(10).await, []);
+    ok(cluster, &format!("group retry {NAME}"));
+    for offset in [0, 1] {
+        assert_eq!(member.receive(1).await, [(offset, 1)]);
+        assert_eq!(member.poll(10).await, []);
+        member.acknowledge(Accept, &[offset]).await;
     }
 }
 

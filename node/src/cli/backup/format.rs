@@ -3,9 +3,10 @@
 //! Every object is written once, and its name holds its digest. So a listing tells what an interrupted run has stored, and runs
 //! cannot overwrite each other's work.
 
-use super::ordered_queues::OrderedQueues;
+use super::queue_features::QueueFeatures;
 use bytes::Bytes;
 use imprint_mirror::signed_offset;
+use imprint_node_state::version::{KEPT_JOBS, KEY_ORDER};
 use imprint_proto::batch::{StampedBatch, split_batches};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -22,6 +23,8 @@ const SCHEMAS_FORMAT: u32 = 3;
 const KAFKA_OFFSETS_FORMAT: u32 = 4;
 /// Adds queues with key order.
 const KEY_ORDER_FORMAT: u32 = 5;
+/// Adds the messages that queues keep.
+const KEPT_FORMAT: u32 = 6;
 pub const DATA: &str = "data";
 pub const MANIFESTS: &str = "manifests";
 /// Has the manifests of backups that lack something. Older releases do not look there.
@@ -43,7 +46,7 @@ pub enum Damage {
     #[error("the file's content does not match its name")]
     Name,
     #[error(
-        "the backup has format {0}, and this release reads formats {PLAIN_FORMAT} to {KEY_ORDER_FORMAT}"
+        "the backup has format {0}, and this release reads formats {PLAIN_FORMAT} to {KEPT_FORMAT}"
     )]
     Format(u32),
     #[error("the chunks of partition id {0} do not cover its offsets")]
@@ -216,8 +219,10 @@ impl Manifest {
             |one: &GroupOffset| signed_offset::is_encoded(one.next_offset, &one.metadata);
         let needs_format_4 =
             groups.any(|(name, offsets)| name.is_empty() || offsets.iter().any(is_signed));
+        let features = QueueFeatures::of(self);
         self.format = match needs_format_2 {
-            _ if !OrderedQueues::of(self).is_empty() => KEY_ORDER_FORMAT,
+            _ if features.includes(KEPT_JOBS) => KEPT_FORMAT,
+            _ if features.includes(KEY_ORDER) => KEY_ORDER_FORMAT,
             _ if needs_format_4 => KAFKA_OFFSETS_FORMAT,
             _ if !self.schemas_base64.is_empty() => SCHEMAS_FORMAT,
             true => PACKED_FORMAT,
@@ -243,7 +248,7 @@ impl Manifest {
         }
         check_digest(bytes, id.digest)?;
         let AnyFormat { format } = serde_json::from_slice(bytes)?;
-        if !(PLAIN_FORMAT..=KEY_ORDER_FORMAT).contains(&format) {
+        if !(PLAIN_FORMAT..=KEPT_FORMAT).contains(&format) {
             return Err(Damage::Format(format));
         }
         let manifest: Self = serde_json::from_slice(bytes)?;
@@ -390,7 +395,7 @@ mod tests {
 
     #[test]
     fn a_later_format_is_named_whatever_its_fields() {
-        let bytes = br#"{"format": 6}"#;
+        let bytes = br#"{"format": 7}"#;
         let id = BackupId {
             time: Timestamp::UNIX_EPOCH,
             digest: xxh3_64(bytes),
@@ -399,7 +404,7 @@ mod tests {
         assert_eq!(BackupId::from_path(&id.path()), Some(id));
         assert!(matches!(
             Manifest::decode(id, bytes),
-            Err(Damage::Format(6))
+            Err(Damage::Format(7))
         ));
         assert!(matches!(
             Manifest::decode(id, b"{}"),

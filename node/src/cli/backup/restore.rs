@@ -5,7 +5,7 @@ use super::{
     fill::Fill,
     format::{BackupId, Manifest, Topic},
     meter::Meter,
-    ordered_queues::OrderedQueues,
+    queue_features::QueueFeatures,
     restore_topic::{self, TopicArgs},
     schemas::Saved,
     space::Space,
@@ -111,7 +111,7 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
         .begin_restore(begin.clone())
         .await
         .map_err(|error| too_old(error.into()))?;
-    OrderedQueues::of(&manifest)
+    QueueFeatures::of(&manifest)
         .check(context, "restore single topics with --topic")
         .await?;
     if !plan.resumed && !args.let_expire {

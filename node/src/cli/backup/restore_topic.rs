@@ -5,7 +5,7 @@ use super::{
     fill::Fill,
     format::{BackupId, Manifest, Topic},
     meter::Meter,
-    ordered_queues::OrderedQueues,
+    queue_features::QueueFeatures,
     queue_settings::{IgnoreArgs, QueueSettings},
     restore::{check_batch_limit, tiering_warning, to_wire, topic_warnings},
     space::Space,
@@ -170,7 +170,7 @@ pub async fn run(
     let queues = QueueSettings::of(&manifest)?;
     request.group_configs = queues.encode();
     let plan = begin(&backups, request.clone()).await?;
-    OrderedQueues::with_position(&manifest)
+    QueueFeatures::with_position(&manifest)
         .check(context, "restore only the other groups")
         .await?;
     let lacks = queues.check(&plan, &args.ignore)?;

@@ -58,8 +58,9 @@ fn record_of(group: &SourceGroup, ends: &EndOffsets) -> SourceGroupRecord {
 /// Whether a queue that starts at this position would deliver the same jobs as the source's.
 fn is_complete(position: &GroupOffset) -> bool {
     let is_open = |phase| matches!(phase, Phase::Available | Phase::Held | Phase::Waiting);
-    envelope::decode_checked::<Queue>(position.queue.clone())
-        .is_ok_and(|queue| queue.ranges().all(|(_, span)| is_open(span.phase)))
+    envelope::decode_checked::<Queue>(position.queue.clone()).is_ok_and(|queue| {
+        queue.kept.is_empty() && queue.ranges().all(|(_, span)| is_open(span.phase))
+    })
 }
 
 impl GroupsRead<'_> {
@@ -236,6 +237,21 @@ impl Mirrors {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_start_offset_does_not_stand_for_a_queue_with_kept_messages() {
+        let position = |queue: &Queue| GroupOffset {
+            queue: queue.clone().export(),
+            topic: queue.topic.clone(),
+            partition: queue.partition,
+            next_offset: queue.start,
+            metadata: String::new(),
+        };
+        let mut queue = Queue::new("t", 0, 1);
+        assert!(is_complete(&position(&queue)));
+        queue.kept.resting.words.insert(0, 1);
+        assert!(!is_complete(&position(&queue)));
+    }
 
     #[test]
     fn a_first_commit_in_a_further_partition_is_reading_on() {

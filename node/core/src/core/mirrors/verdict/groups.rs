@@ -107,7 +107,7 @@ fn lacks_order(case: &Case<'_>, group: &SourceGroup) -> Option<Finding> {
     let mut ordered = group
         .offsets
         .iter()
-        .filter(|one| Queue::needs_order(&one.queue));
+        .filter(|one| Queue::needed_feature(&one.queue) == Some(KEY_ORDER));
     let first = ordered.find(|one| contains_topic(case.mirrors, &one.topic))?;
     let text = format!(
         "queue {:?} would lack its position and its key order, which needs logical version 7",

@@ -143,7 +143,8 @@ envelope! {
         /// Nothing is locked unless these offsets are done. Empty for an unordered queue.
         #[since(1)]
         after: Vec<u64> = Vec::new(),
-        /// Ascending: each offset that has a key, with its hash. Empty for an unordered queue, and unused before logical version 9.
+        /// Ascending: each offset that has a key, with its hash. Empty for an unordered queue, and unused before logical version 9. It may
+        /// list offsets outside the runs, which are kept if their key is held, and otherwise stay as they are.
         #[since(2)]
         keys: Vec<(u64, u64)> = Vec::new(),
     }
@@ -277,7 +278,8 @@ envelope! {
     pub struct EditOutcome: version 0, compat 0 {
         /// With this, nothing was changed.
         refusal: Option<QueueRefusal>,
-        /// The offset that is not held, or the limit in bytes.
+        /// The offset that is not held, or the limit in bytes. Without a refusal, how many messages a claim has kept because their
+        /// key is held.
         subject: u64,
         /// What a claim has locked, with the delivery count.
         acquired: Vec<((u64, u64), u16)>,

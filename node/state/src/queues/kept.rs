@@ -3,7 +3,7 @@
 //! They leave the spans, where they count as done, so they take no room and slow no claim. A retry brings them back in portions, lowest
 //! first. In an ordered queue, a kept message holds its key: later messages with that key are kept too, without a delivery.
 
-use super::{Claim, Phase, Queue, QueueRules, Span};
+use super::{Claim, Phase, Queue, QueueRules, Span, queue::Occasion};
 use imprint_proto::envelope;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,8 +14,8 @@ const WORD: u64 = u64::BITS as u64;
 /// With the other two parts of the state at their largest, a snapshot still fits a frame. And the command that restores a
 /// queue is within the 16 MiB that can be proposed.
 const MAX_BYTES: u64 = 16_000_000;
-/// The pause of a message behind a kept one, while nothing more can be kept.
-const FULL_PAUSE_MS: u32 = 60_000;
+/// The least pause of a message that should be kept, while nothing more can be.
+pub(super) const FULL_PAUSE_MS: u32 = 60_000;
 /// Stands for the key of a message that has none.
 const NO_KEY: u64 = 0;
 
@@ -179,33 +179,32 @@ impl Queue {
         true
     }
 
-    /// Keeps those of a claim's `offsets` whose key is held, before the rest is locked.
-    pub(super) fn keep_behind(
-        &mut self,
-        claim: &Claim,
-        offsets: Range<u64>,
-        has_space: bool,
-        now_us: u64,
-    ) {
-        let first = claim.keys.partition_point(|(at, _)| *at < offsets.start);
-        let end = offsets.end.min(self.end());
-        for &(offset, key) in claim.keys[first..].iter().take_while(|(at, _)| *at < end) {
+    /// Keeps the available messages among a claim's keys whose key is held, before its runs are locked. Returns their number.
+    pub(super) fn keep_behind(&mut self, claim: &Claim, on: Occasion<'_>) -> u64 {
+        let mut count = 0;
+        for &(offset, key) in &claim.keys {
             if self.phase_of(offset) != Phase::Available {
                 continue;
             }
             let Some(set) = self.kept.holder_of(offset, key) else {
                 continue;
             };
-            if has_space {
+            if on.may_keep {
                 set.insert(offset..offset + 1);
+                count += 1;
+            }
+            if offset >= self.end() {
+                self.spans.push(Span::undelivered(offset + 1));
+                self.epoch = claim.epoch;
             }
             for at in self.isolate(offset..offset + 1) {
-                match has_space {
+                match on.may_keep {
                     true => self.spans[at].enter(Phase::Done),
-                    false => self.spans[at].pause(FULL_PAUSE_MS, now_us),
+                    false => self.spans[at].pause(FULL_PAUSE_MS, on.now_us),
                 }
             }
         }
+        count
     }
 
     /// Only a claim knows keys, so it leaves those of last deliveries here.

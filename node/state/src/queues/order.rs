@@ -76,6 +76,7 @@ impl Queue {
         let to = if run.has_messages { from + 1 } else { run.to };
         Some(QueueChange::Claim(Claim {
             runs: vec![ClaimRun { from, to, ..run }],
+            keys: Vec::from_iter(claim.keys.iter().copied().filter(|(at, _)| *at == from)),
             ..claim.clone()
         }))
     }

@@ -2,7 +2,7 @@
 
 use super::{
     AckKind, Acknowledge, Claim, DeadLettered, EditOutcome, Kept, QueueChange, QueueRefusal,
-    QueueRules, UndoClaim, command::pause_after,
+    QueueRules, UndoClaim, command::pause_after, kept::FULL_PAUSE_MS,
 };
 use crate::consumer_groups::mirrored::LOCAL;
 use imprint_proto::{envelope, envelope_enum};
@@ -191,9 +191,7 @@ impl Queue {
 
     /// The offsets that are still to be delivered, but lie below the log's start.
     pub fn overtaken(&self, log_start: u64) -> u64 {
-        self.count(0..log_start, Span::awaits_delivery)
-            + self.kept.retried.count(0..log_start)
-            + log_start.saturating_sub(self.end())
+        self.count(0..log_start, Span::awaits_delivery) + log_start.saturating_sub(self.end())
     }
 
     /// A copy for planning claims, whose size does not depend on how many retries wait. Each run of waiting and finished spans
@@ -316,7 +314,12 @@ impl Queue {
         match change {
             QueueChange::Put(_) | QueueChange::Delete(_) => {}
             QueueChange::Claim(claim) if !self.admits(claim) => {}
-            QueueChange::Claim(claim) => outcome.acquired = self.claim(claim, on),
+            QueueChange::Claim(claim) => {
+                if self.kept.holds_keys() {
+                    outcome.subject = self.keep_behind(claim, on);
+                }
+                outcome.acquired = self.claim(claim, on);
+            }
             QueueChange::Acknowledge(acks) => outcome = self.acknowledge(acks, on),
             QueueChange::Undo(undo) => self.undo(undo),
             QueueChange::Release(all) => self.release(all.holder, on),
@@ -346,7 +349,10 @@ impl Queue {
         }
         // Blocked and waiting messages may leave thousands of spans before those in use.
         let first_changed = match change {
-            QueueChange::Claim(claim) => claim.runs.iter().map(|run| run.from).min(),
+            QueueChange::Claim(claim) => {
+                let keyed = claim.keys.first().map(|(offset, _)| *offset);
+                claim.runs.iter().map(|run| run.from).chain(keyed).min()
+            }
             QueueChange::Acknowledge(acks) => acks.runs.iter().map(|run| run.from).min(),
             _ => None,
         };
@@ -379,9 +385,6 @@ impl Queue {
             if follows && self.end() < run.to && (has_room || !run.has_messages) {
                 self.spans.push(Span::undelivered(run.to));
                 self.epoch = claim.epoch;
-            }
-            if self.kept.holds_keys() {
-                self.keep_behind(claim, run.from..run.to, on.may_keep, now_us);
             }
             for at in self.isolate(run.from..run.to) {
                 let offsets = self.offsets_at(at);
@@ -513,10 +516,9 @@ impl Queue {
     fn trim(&mut self, log_start: u64) {
         self.trimmed = self.trimmed.saturating_add(self.overtaken(log_start));
         // These are not counted as trimmed, which would stop the workers.
-        let removed = self.kept.resting.count(0..log_start);
-        self.dropped = self.dropped.saturating_add(removed);
+        self.dropped = self.dropped.saturating_add(self.kept.count(0..log_start));
         // A removed message must not hold its key, and which key that is, is not known.
-        if self.kept.holds_keys() && removed > 0 {
+        if self.kept.holds_keys() && self.kept.resting.count(0..log_start) > 0 {
             self.kept.retry();
         }
         self.kept.remove(0..log_start);
@@ -578,7 +580,11 @@ impl Queue {
             }
             AckKind::Release => {
                 let backoff_ms = pause_after(&rules.backoff_ms, span.deliveries);
-                span.pause(pause_ms.unwrap_or(backoff_ms), now_us)
+                let least_ms = match is_exhausted && !on.may_keep {
+                    true => FULL_PAUSE_MS,
+                    false => 0,
+                };
+                span.pause(pause_ms.unwrap_or(backoff_ms).max(least_ms), now_us)
             }
             AckKind::Renew => span.expires_us = now_us.saturating_add(rules.lock_us),
         }

@@ -111,6 +111,34 @@ async fn more_messages_than_may_be_in_flight_are_kept_and_all_return() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_long_backlog_behind_a_kept_message_holds_up_no_other_key() {
+    const BEHIND: u64 = 30_000;
+    let broker = with_messages(1, &[]).await;
+    let client = &broker.client;
+    fail_quickly(client).await;
+    configure(client, "q", |to| to.set_order(v1::QueueOrder::Key))
+        .await
+        .unwrap();
+    let producer = client.producer("t", ProducerOptions::default()).await;
+    let producer = producer.unwrap();
+    for text in std::iter::repeat_n("bad", 1 + BEHIND as usize).chain(["good"]) {
+        let message = NewMessage {
+            key: Some(text.as_bytes()),
+            payload: text.as_bytes(),
+            ..NewMessage::default()
+        };
+        let delivery = producer.send(message).await.unwrap();
+        if text == "good" {
+            delivery.wait().await.unwrap();
+        }
+    }
+    let mut worker = worker(client).await;
+    exhaust(&mut worker, "bad").await;
+    assert_eq!(next(&mut worker).await.text(), Some("good"));
+    assert_eq!(state(client, "q").await.kept, 1 + BEHIND);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_exhausted_message_is_kept_when_its_dead_letter_topic_is_cleared() {
     let broker = with_messages(1, &["a"]).await;
     let client = &broker.client;

@@ -163,7 +163,7 @@ async fn survey(queues: &Queues, coordinator: &Coordinator) -> Result<(), Failur
                 let (queue, log_start) = (state.queue(&key.0, key.1), outlook.log.start);
                 if queue.is_some_and(|queue| {
                     !(queue.is_copy() && is_mirror(&queue.topic))
-                        && queue.overtaken(log_start) + queue.kept.resting.count(0..log_start) > 0
+                        && queue.overtaken(log_start) + queue.kept.count(0..log_start) > 0
                 }) {
                     changes.push((key.clone(), QueueChange::Trim(TrimQueue { log_start })));
                 }

@@ -105,7 +105,7 @@ impl QueueStatus {
             rejected: queue.rejected,
             exhausted: queue.exhausted,
             redeliveries: queue.redeliveries,
-            dropped: (queue.dropped).saturating_add(queue.kept.resting.count(0..log_start)),
+            dropped: (queue.dropped).saturating_add(queue.kept.count(0..log_start)),
             kept: queue.kept.resting.count(log_start..u64::MAX),
             kept_offsets: queue.kept.clone(),
             dead_letters_pending,

@@ -102,7 +102,7 @@ async fn describe_queue(
             "max_in_flight": settings.max_in_flight,
             "dead_letter_topic": settings.dead_letter_topic,
             "backoff_ms": settings.backoff.as_ref().map_or(&settings.default_backoff_ms, |own| &own.pauses_ms),
-            "drops_exhausted": settings.drop_exhausted(),
+            "drops_exhausted": settings.drop_exhausted.unwrap_or(true),
             "delay_ms": settings.delay_ms(),
             "ordered": settings.order() == v1::QueueOrder::Key,
         })

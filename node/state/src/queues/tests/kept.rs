@@ -145,7 +145,21 @@ fn a_trim_counts_kept_messages_and_frees_their_keys() {
 }
 
 #[test]
-fn a_message_that_cannot_be_kept_is_delivered_again() {
+fn retention_that_passes_kept_messages_in_steps_stops_no_worker() {
+    let mut keeper = Keeper::new(true);
+    for offset in 0..10 {
+        keeper.work(offset, offset + 1, AckKind::Release);
+    }
+    for log_start in [2, 5] {
+        keeper.apply(QueueChange::Trim(TrimQueue { log_start }));
+    }
+    assert_eq!((keeper.queue().dropped, keeper.queue().trimmed), (5, 0));
+    keeper.retry(false);
+    assert_eq!((keeper.queue().next_offset(), keeper.kept()), (5, 0));
+}
+
+#[test]
+fn a_message_that_cannot_be_kept_is_delivered_again_after_a_pause() {
     let mut keeper = Keeper::new(true);
     keeper.rules.max_state_bytes = 4096;
     let mut offset = 0;
@@ -154,6 +168,8 @@ fn a_message_that_cannot_be_kept_is_delivered_again() {
         offset += 1;
     }
     assert!((4096..4200).contains(&keeper.state.kept_bytes()));
+    assert!(!keeper.work(offset - 1, offset, AckKind::Accept));
+    keeper.apply(QueueChange::EndPauses(EndPauses {}));
     assert!(keeper.work(offset - 1, offset, AckKind::Accept));
     assert_eq!(keeper.queue().dropped, 0);
 }
@@ -165,6 +181,8 @@ fn kept_messages_travel_with_their_queue_as_far_as_its_log() {
         keeper.work(offset, 0, AckKind::Release);
     }
     let exported = keeper.queue().clone().export();
+    let needed = Queue::needed_feature(&exported);
+    assert_eq!(needed, Some(crate::version::KEPT_JOBS));
     let queue: Queue = imprint_proto::envelope::decode_checked(exported).unwrap();
     assert_eq!(queue.detached(2).kept.count(0..u64::MAX), 2);
 }

@@ -56,7 +56,9 @@ impl Draft {
     fn add(&mut self, partition_id: u64, change: QueueChange, purpose: Purpose) {
         self.items += match &change {
             QueueChange::Acknowledge(acks) => 1 + acks.runs.len(),
-            QueueChange::Claim(claim) => 1 + claim.runs.len() + claim.after.len(),
+            QueueChange::Claim(claim) => {
+                1 + claim.runs.len().max(claim.keys.len()) + claim.after.len()
+            }
             QueueChange::Undo(undo) => 1 + undo.acquired.len(),
             // It may hold a topic's name.
             _ => 16,
@@ -220,6 +222,12 @@ impl Dispatcher {
                     }
                 }
                 Purpose::Claim(waiter, batches) => {
+                    if outcome
+                        .as_ref()
+                        .is_ok_and(|it| it.refusal.is_none() && it.subject > 0)
+                    {
+                        self.slots.entry(id).and_modify(Slot::note_held_key);
+                    }
                     self.finish_claim(
                         id,
                         &mut waiters[waiter],

@@ -147,7 +147,7 @@ impl Queues {
         };
         v1::QueueSettings {
             order: order.into(),
-            drop_exhausted: Some(!configs.keeps_exhausted),
+            drop_exhausted: self.has_kept_jobs().then_some(!configs.keeps_exhausted),
             default_backoff_ms: configs.default_backoff_ms.to_vec(),
             lock_ms: Some(as_ms(configs.lock_duration)),
             delivery_limit: Some(configs.delivery_limit.into()),

@@ -116,6 +116,12 @@ impl Slot {
         }
     }
 
+    pub fn note_held_key(&mut self) {
+        if let Some(ordered) = &mut self.ordered {
+            ordered.window.note_held_key();
+        }
+    }
+
     pub fn note_failure(&mut self, failure: &Failure) {
         if let Some(ordered) = &mut self.ordered
             && failure.reason == Reason::Corrupt

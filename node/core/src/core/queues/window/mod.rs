@@ -50,6 +50,8 @@ pub(super) struct Window {
     batches: Batches,
     /// Ascending. They were waiting at a compaction, which may have removed them, and have not been read since.
     unchecked: VecDeque<Range<u64>>,
+    /// The next claim lists the keys of all available messages, so that the state keeps those with a held key at once.
+    lists_all_keys: bool,
     /// `None` after a change.
     scan: Option<Scan>,
     budget: Arc<Budget>,
@@ -85,6 +87,7 @@ impl Window {
             has_uncommitted: false,
             batches: Batches::default(),
             unchecked: VecDeque::new(),
+            lists_all_keys: false,
             scan: None,
             budget: Arc::clone(budget),
             memory: budget.take_anyway(0),
@@ -127,6 +130,12 @@ impl Window {
         }
         let bytes = self.entries.capacity() * size_of::<Entry>();
         self.memory.settle(bytes as u64);
+    }
+
+    /// A claim has met a held key. Only the state knows those, and one message per claim would hold up the other keys.
+    pub fn note_held_key(&mut self) {
+        self.lists_all_keys = true;
+        self.note_change();
     }
 
     fn count_below(&self, offset: u64) -> usize {

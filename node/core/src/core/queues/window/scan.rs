@@ -52,6 +52,8 @@ pub(super) struct Scan {
     /// Every claim names them, and so is refused if one turns out to be held.
     gaps: Vec<Range<u64>>,
     has_unfinished_gap: bool,
+    /// Of all available messages, if the window wants them.
+    keys: Vec<(u64, u64)>,
     /// The server time of the first message that was not due.
     delayed_stamp_us: Option<u64>,
     max_in_flight: u32,
@@ -100,7 +102,8 @@ impl Window {
         };
         for entry in &self.entries {
             let offset = entry.offset;
-            if scan.ready.len() >= wanted || scan.gaps.len() >= MAX_RUNS / 2 {
+            let is_enough = scan.ready.len() >= wanted && !self.lists_all_keys;
+            if is_enough || scan.gaps.len() >= MAX_RUNS / 2 {
                 scan.stop = Stop::Enough;
                 break;
             }
@@ -139,6 +142,10 @@ impl Window {
                 }
                 room -= 1;
             }
+            let is_available = phase == Phase::Available && !is_early && offset >= self.log_start;
+            if is_available && self.lists_all_keys {
+                scan.keys.extend(key.map(|key| (offset, key.get())));
+            }
             let mut alone = Chain::default();
             let chain = key.map_or(&mut alone, |key| chains.entry(key).or_default());
             if chain.first_unfinished.is_some() {
@@ -147,7 +154,7 @@ impl Window {
                 chain.finishing.push(offset);
             } else {
                 chain.first_unfinished = Some(offset);
-                if phase == Phase::Available && !is_early && offset >= self.log_start {
+                if is_available {
                     scan.ready.push_back(Ready {
                         offset,
                         key,
@@ -202,6 +209,9 @@ impl Window {
             if is_suspect {
                 break;
             }
+        }
+        if !runs.is_empty() && std::mem::take(&mut self.lists_all_keys) {
+            plan.keys = std::mem::take(&mut scan.keys);
         }
         if std::mem::take(&mut scan.has_unfinished_gap) || !runs.is_empty() {
             runs.extend(scan.gaps.iter().map(|gap| (gap.clone(), false)));

@@ -9,7 +9,7 @@ use crate::{
     permits::Budget,
     queues::{
         AckKind, AckRun, Acknowledge, Claim, DeadLettered, ExpireLocks, Phase, PutQueue, Queue,
-        QueueChange, QueueCommand, QueueEdit, QueuesState, TrimQueue,
+        QueueChange, QueueCommand, QueueEdit, QueueRules, QueuesState, RetryKept, TrimQueue,
     },
 };
 use imprint_proto::{
@@ -114,10 +114,15 @@ impl Planner {
     }
 
     /// The edits of an exchange: `acks`, and a claim for each holder.
-    fn exchange(&mut self, acks: Vec<QueueChange>, holders: &[u64]) -> Vec<QueueChange> {
+    fn exchange(
+        &mut self,
+        rules: &QueueRules,
+        acks: Vec<QueueChange>,
+        holders: &[u64],
+    ) -> Vec<QueueChange> {
         let mut changes = acks;
         for ack in &changes {
-            self.0.predict(ack, &RULES);
+            self.0.predict(ack, rules);
         }
         self.1.note_change();
         if let Some(log_start) = self.1.overtaking(&self.0) {
@@ -139,7 +144,7 @@ impl Planner {
                 after: plan.after,
                 keys: plan.keys,
             });
-            self.0.predict(&claim, &RULES);
+            self.0.predict(&claim, rules);
             changes.push(claim);
         }
         changes
@@ -148,11 +153,14 @@ impl Planner {
 
 struct World {
     state: QueuesState,
+    rules: QueueRules,
     log: Log,
     now_us: u64,
     /// Holders and offsets, including those whose lock has ended.
     held: Vec<(u64, u64)>,
     delivered: BTreeSet<u64>,
+    /// Accepted or rejected since the last reset.
+    settled: BTreeSet<u64>,
 }
 
 impl World {
@@ -163,6 +171,8 @@ impl World {
             now_us: 0,
             held: Vec::new(),
             delivered: BTreeSet::new(),
+            settled: BTreeSet::new(),
+            rules: RULES,
         };
         world.reset();
         world
@@ -173,6 +183,7 @@ impl World {
     }
 
     fn reset(&mut self) {
+        self.settled.clear();
         let queue = Queue {
             is_ordered: true,
             ..Queue::new("t", 0, self.log.start)
@@ -195,15 +206,26 @@ impl World {
             let outcomes = self.state.apply(&QueueCommand {
                 group: "g".to_owned(),
                 now_us: self.now_us,
-                rules: RULES,
+                rules: self.rules.clone(),
                 origin: None,
-                edits: vec![QueueEdit::of(0, change)],
+                edits: vec![QueueEdit::of(0, change.clone())],
             });
+            if let (QueueChange::Acknowledge(acks), None) = (&change, &outcomes[0].refusal) {
+                let verdicts = acks.runs.iter().filter(|run| run.kind != AckKind::Release);
+                self.settled.extend(verdicts.map(|run| run.from));
+            }
             for offset in outcomes[0].acquired.iter().flat_map(|(at, _)| at.0..at.1) {
                 let key = self.log.keys[offset as usize];
                 let mut earlier =
                     (0..offset).filter(|at| key > 0 && self.log.keys[*at as usize] == key);
-                let unfinished = earlier.find(|at| self.queue().phase_of(*at) != Phase::Done);
+                let unfinished = earlier.find(|&at| {
+                    self.queue().phase_of(at) != Phase::Done
+                        || self.queue().kept.count(at..at + 1) > 0
+                });
+                assert!(
+                    !self.settled.contains(&offset),
+                    "offset {offset} is repeated"
+                );
                 assert_eq!(unfinished, None, "offset {offset} is claimed too early");
                 self.held.push((holder, offset));
                 self.delivered.insert(offset);
@@ -217,9 +239,18 @@ impl World {
     fn serve(&mut self, planner: &mut Planner, acks: Vec<QueueChange>) -> Vec<u64> {
         planner.adopt(self.queue());
         while planner.read(&self.log) {}
-        let claimed = self.commit(planner.exchange(acks, &[2, 5]));
+        let claimed = self.commit(planner.exchange(&self.rules, acks, &[2, 5]));
         planner.adopt(self.queue());
         claimed
+    }
+
+    /// As an operator's retry if it `begins`, and otherwise as the coordinator's own work.
+    fn retry(&mut self, begins: bool) {
+        let log_start = self.log.start;
+        self.commit(vec![
+            QueueChange::Trim(TrimQueue { log_start }),
+            QueueChange::Retry(RetryKept { begins }),
+        ]);
     }
 
     fn end_locks(&mut self) {
@@ -247,10 +278,20 @@ fn ack((holder, offset): (u64, u64), kind: AckKind) -> QueueChange {
 
 #[test]
 fn keys_stay_in_order_and_every_message_is_finished() {
-    for seed in 0..18 {
+    let mut most_kept = 0;
+    for seed in 0..36 {
         let rng = &mut StdRng::seed_from_u64(seed);
         let keys = [2, 6, 40][seed as usize % 3];
         let mut world = World::new(Log::of((0..250).map(|_| rng.random_range(0..keys))));
+        let keeps = seed >= 18;
+        if keeps {
+            world.rules = QueueRules {
+                delivery_limit: 2,
+                has_dead_letters: false,
+                keeps_exhausted: true,
+                ..RULES
+            };
+        }
         let mut planners = [Planner::new(world.queue()), Planner::new(world.queue())];
         for _ in 0..600 {
             let planner = &mut planners[rng.random_range(0..2)];
@@ -264,6 +305,8 @@ fn keys_stay_in_order_and_every_message_is_finished() {
                     world.log.compacted.insert(offset);
                     planner.1.note_compaction(&planner.0);
                 }
+                30..40 if keeps => world.retry(rng.random_bool(0.3)),
+                40..50 if keeps => planner.1.note_held_key(),
                 30..90 => _ = planner.read(&world.log),
                 _ => {
                     let kinds = [AckKind::Release, AckKind::Reject];
@@ -273,21 +316,35 @@ fn keys_stay_in_order_and_every_message_is_finished() {
                         ack(held, kind.copied().unwrap_or(AckKind::Accept))
                     });
                     let acks = acks.collect();
-                    world.commit(planner.exchange(acks, &[rng.random_range(1..9), 9]));
+                    world.commit(planner.exchange(
+                        &world.rules,
+                        acks,
+                        &[rng.random_range(1..9), 9],
+                    ));
                     planner.adopt(world.queue());
                 }
             }
+            most_kept = most_kept.max(world.queue().kept.count(0..u64::MAX));
         }
         world.end_locks();
         for _ in 0..600 {
+            if !world.queue().kept.is_empty() {
+                world.retry(true);
+            }
             let acks = world.held.drain(..).map(|held| ack(held, AckKind::Accept));
             let acks = acks.collect();
             world.serve(&mut planners[0], acks);
         }
         assert_eq!(world.queue().start, 250, "seed {seed}");
-        let mut kept = (world.log.start..250).filter(|at| !world.log.compacted.contains(at));
-        assert_eq!(kept.find(|at| !world.delivered.contains(at)), None);
+        let mut stored = (world.log.start..250).filter(|at| !world.log.compacted.contains(at));
+        let done = if keeps {
+            &world.settled
+        } else {
+            &world.delivered
+        };
+        assert_eq!(stored.find(|at| !done.contains(at)), None, "seed {seed}");
     }
+    assert!(most_kept > 10, "{most_kept}");
 }
 
 #[test]
@@ -300,7 +357,7 @@ fn one_commit_accepts_a_message_and_claims_its_successor_unless_the_lock_is_gone
         [1]
     );
     world.end_locks();
-    let stale = planner.exchange(vec![ack((2, 1), AckKind::Accept)], &[3]);
+    let stale = planner.exchange(&RULES, vec![ack((2, 1), AckKind::Accept)], &[3]);
     assert_eq!(world.commit(stale), [0; 0]);
     assert_eq!(world.serve(planner, Vec::new()), [1, 2]);
 }

@@ -123,7 +123,13 @@ impl Job {
         })
     }
 
-    /// Whether a release ends its deliveries, so that the queue keeps it until [`Queues::retry`](crate::Queues::retry).
+    /// Whether the queue keeps the message once its last delivery has failed, until [`Queues::retry`](crate::Queues::retry).
+    /// Otherwise it is then dead-lettered or dropped.
+    pub fn is_kept_when_exhausted(&self) -> bool {
+        self.keeps_exhausted && self.drops_at.is_some()
+    }
+
+    /// Whether a release ends its deliveries, and the queue keeps it.
     pub fn is_kept_by_release(&self) -> bool {
         self.keeps_exhausted && self.drops_at.is_some_and(|limit| self.deliveries >= limit)
     }

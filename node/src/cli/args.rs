@@ -324,8 +324,9 @@ stdout and, if that is a pipe, read from it (a stdout closed from the start acts
 with 0, and the same applies to its output. After a crash, uncommitted messages are redelivered.
 
 With `--queue`, any number of workers share the partitions, and each processed message is accepted. An `--exec` command that exits \
-with 65 rejects its message; after any other failure the message is redelivered, up to the queue's limit. `--count` counts accepted \
-and rejected messages. The start position, isolation level, delivery limit and dead-letter topic belong to the queue: set them with \
+with 65 rejects its message, if the queue has a dead-letter topic or `--on-exhausted drop`. After any other failure the message is \
+redelivered, up to the queue's limit. `--count` counts accepted and rejected messages. \
+The start position, isolation level, delivery limit and dead-letter topic belong to the queue: set them with \
 `imprint group configure`.")]
 #[command(group = clap::ArgGroup::new("membership").args(["group", "queue"]))]
 pub struct ConsumeArgs {

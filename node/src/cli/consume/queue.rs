@@ -279,7 +279,10 @@ impl Session<'_> {
                 let handed_over = self.stop.or(out.hand_over()).await.and_then(identity);
                 self.accept_taken(vec![job], handed_over, next, out).await?;
             }
-            Err(Failure::Exit(status)) if status.code() == Some(REJECT_STATUS) => {
+            // Programs such as sendmail exit with it for reasons of their own, so it drops nothing unless the queue is told to drop.
+            Err(Failure::Exit(status))
+                if status.code() == Some(REJECT_STATUS) && !job.is_kept_when_exhausted() =>
+            {
                 warn_of_failure(&job, Verdict::Reject, "rejected by the command");
                 self.acknowledge(vec![job], Verdict::Reject, out.batch_size(next))
                     .await;

@@ -71,6 +71,20 @@ fn the_exit_status_accepts_releases_or_rejects() {
 }
 
 #[test]
+fn no_exit_status_drops_a_message_unless_the_queue_is_told_to_drop() {
+    let live = with_messages("65\n");
+    live.ok("group configure q --max-deliveries 2 --backoff=");
+    let work = || {
+        let mut command = live.command("consume t --queue q -e --retry-after 10ms");
+        command.args(["--exec", "exit 65"]).output().unwrap()
+    };
+    assert_reports(&work(), 1, "1 message(s) are kept");
+    live.ok("group configure q --on-exhausted drop");
+    live.ok("group retry q");
+    assert_reports(&work(), 0, "rejected by the command");
+}
+
+#[test]
 fn a_worker_with_a_count_takes_no_further_job() {
     let live = with_messages("a\nb\nc\n");
     live.ok("consume t --queue q -n 2 --exec true");

@@ -28,7 +28,10 @@ fn a_suggested_command_works_whatever_the_names_in_it() {
         run("consume t -n 1 --exec sh", &format!("--queue={queue}"));
         let retry = suggested(&run("group configure --backoff 1m --", queue));
         let said = live.shell(&retry);
-        assert!(said.contains("1 waiting message"), "{retry}: {said}");
+        assert!(
+            said.contains("1 waiting or kept message"),
+            "{retry}: {said}"
+        );
     }
 
     let words = [

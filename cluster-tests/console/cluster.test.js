@@ -141,6 +141,17 @@ test("a queue shows its backlog, workers and messages in flight", async (page) =
   worker.kill();
 });
 
+test("a queue shows the messages that it keeps", async (page) => {
+  await cluster.run("topic create parcels");
+  await cluster.run("produce parcels", "broken\n");
+  await cluster.run("group configure sorters --max-deliveries 2 --backoff 1ms");
+  const worker = cluster.spawn(IMPRINT, ["consume", "parcels", "--queue", "sorters", "--exec", "false"]);
+  await page.goto(`${cluster.url()}#/groups/sorters`);
+  await see(page.locator("main"), "1 message kept after too many failed deliveries");
+  worker.kill();
+  await cluster.run("topic delete parcels --yes");
+});
+
 test("an ordered queue shows what is blocked, and behind which offset", async (page) => {
   await cluster.run("topic create invoices");
   await cluster.run("produce invoices -K :", "ada:1\nada:2\nada:3\n");

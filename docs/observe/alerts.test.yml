@@ -419,7 +419,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: imprint, group: q, topic: t}
             exp_annotations:
-              summary: "Queue q has dropped messages of t: it has no dead-letter topic."
+              summary: "Queue q has dropped messages of t that had failed too often."
               runbook_url: docs/monitoring.md#client-alerts
       - {alertname: ImprintQueueDropsMessages, eval_time: 25m}
 

@@ -203,7 +203,7 @@ groups:
         expr: max by (job, group, topic) (increase(imprint_queue_dropped_total[15m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "Queue {{ $labels.group }} has dropped messages of {{ $labels.topic }}: it has no dead-letter topic."
+          summary: "Queue {{ $labels.group }} has dropped messages of {{ $labels.topic }} that had failed too often."
           runbook_url: docs/monitoring.md#client-alerts
 
       - alert: ImprintQueueTrimmed

@@ -119,7 +119,7 @@ function settings({ settings }) {
       ["Delay", delay_ms ? duration(delay_ms) : "None"],
       ["Order", ordered ? "By key" : "None"],
       ["In flight per partition", integer(max_in_flight)],
-      ["Dead letters", dead_letter_topic ? link("topics", dead_letter_topic) : drops_exhausted ? "Dropped" : "None; exhausted messages are kept"],
+      ["Dead letters", dead_letter_topic ? link("topics", dead_letter_topic) : drops_exhausted ? "Dropped" : "None; exhausted messages are kept, rejected ones dropped"],
     ]),
   );
 }

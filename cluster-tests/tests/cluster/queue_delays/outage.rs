@@ -37,7 +37,7 @@ async fn ride_out(spawn: Spawn, jobs: u64, outage: Duration, more_flags: &str) {
     cluster.create_topic("emails-dead", &[]).await;
     let flags = MANUAL
         .lines()
-        .find_map(|line| line.strip_prefix("imprint group configure mailers "));
+        .find_map(|line| line.strip_prefix("imprint --context tour group configure mailers "));
     let member = queue_with(&cluster, flags.unwrap());
     configure(&cluster, format!("--from start {more_flags}").trim());
     for from in (0..jobs).step_by(50) {

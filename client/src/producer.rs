@@ -465,9 +465,14 @@ impl Producer {
         self
     }
 
-    /// What maps keys to partitions. It is [`OfTopic`](crate::Partitioner::OfTopic) only until the topic's is settled.
-    pub fn partitioner(&self) -> crate::Partitioner {
-        self.router.partitioner()
+    /// What maps keys to partitions. This settles the topic's partitioner, as the first message with a key would. It stays
+    /// [`OfTopic`](crate::Partitioner::OfTopic) while the topic has one partition.
+    ///
+    /// # Errors
+    /// `CONFIRMATION_REQUIRED` for a compacted topic whose keys fit no hash, or one of the [common errors](ClientError#common-errors).
+    pub async fn partitioner(&self) -> Result<crate::Partitioner, ClientError> {
+        self.router.prepare_for_keys().await?;
+        Ok(self.router.partitioner())
     }
 
     /// Sets whether time spent waiting for the user's write quota is added to the

@@ -17,7 +17,7 @@ export interface Responses {
   mirrors: Link[];
   access: Access;
   /** Each is empty if there is nothing to tell by. */
-  "key-hash": { key_hash: string; key_subject: string; value_subject: string };
+  "key-hash": { key_hash: string; partitioner: string; key_subject: string; value_subject: string };
   subjects: { subjects: SubjectSummary[]; next: string };
   subject: Subject;
   schema: Schema;

@@ -11,10 +11,10 @@ use crate::error::ClientError;
 use crate::partitioner::Partitioner;
 use imprint_proto::v1;
 use parking_lot::{Mutex, RwLock};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OnceCell};
 use tokio::time::{Instant, sleep, timeout};
 
 /// Messages for a partition that does not exist cause a lookup at most this often.
@@ -76,8 +76,8 @@ impl RoutingTable {
 pub(super) struct Router {
     shared: Arc<Shared>,
     table: RwLock<RoutingTable>,
-    /// Spares all but the first keyed messages the work of [`Router::prepare_for_keys`].
-    is_ready_for_keys: AtomicBool,
+    /// Set by [`Router::prepare_for_keys`]. Concurrent first messages share one call.
+    ready_for_keys: OnceCell<()>,
     retired_sender_ended: Notify,
     last_lookup_at: Mutex<Option<Instant>>,
 }
@@ -95,7 +95,7 @@ impl Router {
                 settled: Partitioner::of(topic),
                 has_keys: false,
             }),
-            is_ready_for_keys: AtomicBool::new(false),
+            ready_for_keys: OnceCell::new(),
             retired_sender_ended: Notify::new(),
             last_lookup_at: Mutex::default(),
         });
@@ -128,19 +128,30 @@ impl Router {
     /// Has the topic's partitioner settled, if it is needed. That is done as late as possible, since it goes by the keys that
     /// others have written until then.
     pub async fn prepare_for_keys(&self) -> Result<(), ClientError> {
-        if self.is_ready_for_keys.load(Ordering::Acquire) {
-            return Ok(());
-        }
-        let is_needed = {
-            let mut table = self.table.write();
-            table.has_keys = true;
-            table.partitioner() == Partitioner::OfTopic && table.partition_count() > 1
-        };
-        if is_needed {
+        if !self.ready_for_keys.initialized() {
             // Boxed to keep the future of every send small.
-            Box::pin(self.refresh(None)).await?;
+            Box::pin(self.ready_for_keys.get_or_try_init(|| self.settle())).await?;
         }
-        self.is_ready_for_keys.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// Outlasts an outage of the partitions for as long as a message would.
+    async fn settle(&self) -> Result<(), ClientError> {
+        self.table.write().has_keys = true;
+        let is_needed = || self.partitioner() == Partitioner::OfTopic && self.partition_count() > 1;
+        let begun = Instant::now();
+        while is_needed() {
+            let outcome = self.refresh(None).await;
+            let retries = match &outcome {
+                // A lagging node may know an earlier topic, or a single partition, and settle nothing.
+                Ok(()) => is_needed(),
+                Err(error) => error.is_transient(),
+            };
+            if !retries || begun.elapsed() >= self.shared.options.delivery_timeout {
+                return outcome;
+            }
+            sleep(MIN_LOOKUP_INTERVAL).await;
+        }
         Ok(())
     }
 

@@ -37,9 +37,10 @@ export function produceAction({ session, cluster, signal }, topic) {
     const { values } = form;
     const count = cluster.data?.topics.find((one) => one.name === topic)?.partitions ?? 1;
     let fitting = "";
+    let own = "auto";
     const detected = call("key-hash", { name: topic }, signal)
-      .then(({ key_hash, key_subject, value_subject }) => {
-        fitting = key_hash;
+      .then(({ key_hash, partitioner, key_subject, value_subject }) => {
+        [fitting, own] = [key_hash, partitioner];
         values.key_subject ||= key_subject;
         values.value_subject ||= value_subject;
       })
@@ -48,6 +49,14 @@ export function produceAction({ session, cluster, signal }, topic) {
         values.hash ||= fitting === "other" ? "other" : "topic";
         redraw();
       });
+    /**
+     * Whether this choice may miss the partition of a recent key. A partitioner that is not settled will follow the keys.
+     * @param {string} hash
+     */
+    function misses(hash) {
+      if (hash === "topic" && own === "auto") return fitting === "other";
+      return Boolean(fitting) && fitting !== (hash === "topic" ? own : hash);
+    }
     const isByHand = () => !values.key || values.hash === "other";
     const advice = () => {
       if (fitting === "other") return "The topic's recent keys fit none of these hashes.";
@@ -83,7 +92,10 @@ export function produceAction({ session, cluster, signal }, topic) {
       if (encoded.length > 0) await post("produce", { ...message, dry_run: true }, signal);
       const all = facts([
         ["Topic", h("b", {}, topic)],
-        ["Partition", hash ? `Chosen by ${hash === "topic" ? "the topic's partitioner" : `the key's ${hash}`}` : values.partition],
+        [
+          "Partition",
+          hash ? `Chosen by ${hash === "topic" ? "the topic's partitioner" : `the key's ${hash}`}` : values.partition,
+        ],
         ["Key", shown(key, "none")],
         ["Value", value === null ? badge("warning", "tombstone") : shown(value, "empty")],
         ["Encoded with", encoded.join(", ") || h("span.muted", {}, "no schema")],
@@ -99,7 +111,7 @@ export function produceAction({ session, cluster, signal }, topic) {
         );
       }
       const question = h("p", {}, "Write this message? Consumers will receive it, and it cannot be taken back.");
-      const warning = Boolean(hash && fitting && (hash === "topic" ? fitting === "other" : hash !== fitting)) && notice("warning", advice());
+      const warning = Boolean(hash && misses(hash)) && notice("warning", advice());
       const details = [h("div.card", {}, all), headers.length > 0 && card("Headers", null, facts(headers))];
       return { summary: [question, warning, ...details], apply };
     }

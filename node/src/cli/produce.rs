@@ -16,6 +16,7 @@ use imprint_client::{
     TransactionOptions, UserHeader,
 };
 use imprint_node_state::{
+    controller::settings::TopicSettings,
     schema_codecs::Part,
     support::{text_file, units::format_size},
 };
@@ -65,7 +66,7 @@ pub async fn run(context: &Context, mut args: ProduceArgs) -> Result<(), CliErro
         .producer(&args.topic, options(context, &args))
         .await?;
     let producer = producer.with_partitioner(partitioner(&args));
-    warn_of_other_hash(context, &args, &producer).await;
+    check_recent_keys(context, &args, &producer).await?;
     let mut sent = Sent::default();
     let copied = copy(&producer, &args, conversion, &mut sent).await;
     summary(context.format, &args.topic, producer.acknowledged(), &sent)?;
@@ -86,8 +87,8 @@ async fn transact(
     let (timeout, mut sent) = (settings.timeout, Sent::default());
     let mut producer = context.client.transactional_producer(id, settings).await?;
     let topic = producer.topic(&args.topic).await?;
-    warn_of_other_hash(context, args, topic).await;
     let copied = async {
+        check_recent_keys(context, args, topic).await?;
         copy(topic, args, conversion, &mut sent).await?;
         if args.file.is_none() {
             tokio::time::sleep(SIGNAL_LAG).await;
@@ -134,27 +135,50 @@ fn partitioner(args: &ProduceArgs) -> Partitioner {
     }
 }
 
-async fn warn_of_other_hash(context: &Context, args: &ProduceArgs, producer: &Producer) {
+/// Refuses to write values or tombstones that would miss the stored ones, because other producers ignore the topic's partitioner.
+/// Where nothing is superseded, it warns.
+async fn check_recent_keys(
+    context: &Context,
+    args: &ProduceArgs,
+    producer: &Producer,
+) -> Result<(), CliError> {
     let has_keys =
         args.key.is_some() || args.key_delimiter.is_some() || args.input == InputFormat::Json;
     if !has_keys || args.partition.is_some() || args.partitioner.is_some() {
-        return;
+        return Ok(());
     }
     // Producing reports any failure that matters.
-    let hash = context.client.admin().key_hash(&args.topic).await;
-    let own = producer.partitioner();
-    let remedy = match hash.ok().flatten().as_deref() {
-        None => return,
-        Some("other") => "--partition".to_owned(),
-        // One that is not settled will follow the keys.
-        Some(hash) if own == Partitioner::OfTopic || own.name() == hash => return,
-        Some(hash) => format!("--partitioner {hash}"),
+    let (admin, topic) = (context.client.admin(), &args.topic);
+    let Ok(Some(recent)) = admin.key_hash(topic).await else {
+        return Ok(());
     };
-    say(&format!(
-        "warning: the recent keys of {} were not placed by its partitioner, so a key may land in another partition than before, where it \
-         supersedes nothing; use {remedy}",
-        args.topic
-    ));
+    let own = match producer.partitioner().await {
+        Ok(own) if own.name() != recent => own.name(),
+        Err(error) if error.is_transient() => return Err(error.into()),
+        _ => return Ok(()),
+    };
+    // Keys also fit no hash after partitions were added, which was accepted then.
+    let (remedy, supersedes) = match Partitioner::named(&recent) {
+        None => ("--partition".to_owned(), args.tombstones),
+        Some(_) => {
+            let settings = admin.get_topic(topic).await?.settings.into_iter().collect();
+            let is_compacted = TopicSettings::of(&settings).is_compacted();
+            (
+                format!("--partitioner {recent}"),
+                args.tombstones || is_compacted,
+            )
+        }
+    };
+    let problem = format!(
+        "the recent keys of {topic} were not placed by its partitioner, so a key may land in another partition than before, where it \
+         supersedes nothing; use {remedy}"
+    );
+    if supersedes {
+        let refusal = format!("{problem}, or accept that with --partitioner {own}");
+        return Err(CliError::Unusable(refusal));
+    }
+    say(&format!("warning: {problem}"));
+    Ok(())
 }
 
 /// Sends the input and waits for the acknowledgements, as slowly as the user's write quota demands.

@@ -19,6 +19,7 @@ mod key_order;
 mod lifecycle;
 pub mod mirror;
 mod operator_tools;
+mod partitioners;
 mod protection;
 mod round_trip;
 mod schemas;

@@ -79,9 +79,9 @@ impl KeySample {
         hashes().into_iter().max_by_key(rank).unwrap_or(preferred)
     }
 
-    /// The hash that fits most of the keys, if one does.
-    pub fn majority(&self) -> Option<Partitioner> {
-        Some(self.best(Partitioner::Xxh3)).filter(|best| self.fits_most(*best))
+    /// The hash that fits most of the keys, if one does, and `preferred` among equals.
+    pub fn majority(&self, preferred: Partitioner) -> Option<Partitioner> {
+        Some(self.best(preferred)).filter(|best| self.fits_most(*best))
     }
 
     /// The hash that leaves the stored keys where they are, if they tell. Where Imprint's clients used xxh3 before and the keys

@@ -54,6 +54,15 @@ fn settled(topic: &TopicRecord) -> Option<Partitioner> {
     Partitioner::named(topic.partitioner()?)
 }
 
+/// The hash that the topic has, or takes unless its keys show another.
+fn preferred(topic: &TopicRecord) -> Partitioner {
+    match TopicSettings::of(&topic.settings).partitioner {
+        Partitioning::Auto | Partitioning::Murmur2 => Partitioner::Murmur2,
+        Partitioning::AutoXxh3 | Partitioning::Xxh3 => Partitioner::Xxh3,
+        Partitioning::Crc32 => Partitioner::Crc32,
+    }
+}
+
 impl Fetch {
     /// What places the topic's keys, if that can be said without reading them. While there may be older nodes, it is xxh3 as there.
     pub fn known_partitioner(&self, topic: &TopicRecord) -> Option<Partitioner> {
@@ -85,11 +94,7 @@ impl Fetch {
         let (sample, is_whole) = self.stored_keys(topic, &step()).await?;
         let settings = TopicSettings::of(&topic.settings);
         let is_older = settings.partitioner == Partitioning::AutoXxh3;
-        let preferred = match is_older {
-            true => Partitioner::Xxh3,
-            false => Partitioner::Murmur2,
-        };
-        let found = sample.placed_by(preferred);
+        let found = sample.placed_by(preferred(topic));
         if found.is_none() && !is_older && settings.is_compacted() && sample.has_foreign_rule() {
             return Err(Subreason::ConfirmationRequired.failure(format!(
                 "no known hash placed the keys of compacted topic {:?}, so a new value or a tombstone would miss the old one: \
@@ -98,7 +103,7 @@ impl Fetch {
                 suggest("topic alter").arg(&topic.name).flag("--set", "partitioner=murmur2")
             )));
         }
-        let chosen = found.unwrap_or(preferred);
+        let chosen = found.unwrap_or(preferred(topic));
         // A mirror follows its source's choice, and the keys that could not be read may yet tell.
         let state = self.node.controller();
         if state.sections.mirrors.check_writable(topic).is_err()
@@ -152,7 +157,7 @@ impl Fetch {
     /// As `GetTopicResponse.key_hash`.
     pub async fn key_hash(&self, topic: &TopicRecord) -> &'static str {
         let (sample, _) = self.recent_keys(topic, &CallContext::node(WITHIN)).await;
-        match sample.majority() {
+        match sample.majority(preferred(topic)) {
             Some(hash) => hash.name(),
             None if sample.keys.is_empty() => "",
             None => "other",

@@ -47,7 +47,9 @@ pub(super) async fn defaults(
         detect_key_hash: true,
         ..Default::default()
     };
-    let mut found = json!({ "key_hash": core.call(request, context).await?.key_hash });
+    let reply = core.call(request, context).await?;
+    let partitioner = reply.topic.unwrap_or_default().partitioner;
+    let mut found = json!({ "key_hash": reply.key_hash, "partitioner": partitioner });
     let context = &super::within(super::messages::READ_TIMEOUT, context);
     for part in Part::BOTH {
         let subject = format!("{}-{}", topic.name, part.name());

@@ -79,6 +79,12 @@ pub(super) fn translate(configs: &Configs, local: &LocalLimits<'_>) -> Translate
         out.settings.remove(PROTECTED.name);
         out.note_not_copied(PROTECTED.name, "true", "it needs logical version 7");
     }
+    if !(local.is_on)(crate::version::TOPIC_PARTITIONER)
+        && let Some(name) = out.settings.remove(PARTITIONER.name)
+    {
+        let why = "before logical version 9, Imprint's clients place all keys by xxh3";
+        out.note_not_copied(PARTITIONER.name, &name, why);
+    }
     if !(local.is_on)(crate::version::COMPACTION) {
         out.settings.remove(COMPACTION.name);
         out.notes.extend(source.cleanup_policy.compacts().then(|| {
@@ -92,7 +98,7 @@ pub(super) fn translate(configs: &Configs, local: &LocalLimits<'_>) -> Translate
     let is_older =
         matches!(configs, Configs::Imprint(_)) && !out.settings.contains_key(PARTITIONER.name);
     settings::write_out_initial(&mut out.settings, local.is_on);
-    if is_older || !(local.is_on)(crate::version::TOPIC_PARTITIONER) {
+    if is_older {
         out.settings.remove(PARTITIONER.name);
     }
     out
@@ -250,8 +256,11 @@ mod tests {
             is_on: &|feature| feature != crate::version::TOPIC_PARTITIONER,
             ..LOCAL
         };
-        let settings = translate(&given, &older).settings;
+        let Translated {
+            settings, notes, ..
+        } = translate(&given, &older);
         assert!(!settings.contains_key("partitioner"));
+        assert!(notes[0].starts_with("partitioner=crc32 is not copied"));
     }
 
     #[test]

@@ -197,6 +197,20 @@ async fn audit(cluster: &Cluster, load: Load) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_default_factor_follows_a_single_node_that_is_replaced() {
+    let mut cluster = start(1, 2).await;
+    cluster.add_node(2, 1);
+    wait_placed(&cluster, TOPIC, &[1, 2]).await;
+    run(&cluster, "topic create chosen -r 2");
+    refused(&cluster, "member remove 1 --yes", "topic \"chosen\" has");
+    run(&cluster, "topic delete chosen --yes");
+    run(&cluster, "member remove 1 --yes --wait");
+    wait_placed(&cluster, TOPIC, &[2]).await;
+    cluster.add_node(3, 2);
+    wait_placed(&cluster, TOPIC, &[2, 3]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_node_grows_to_three_with_a_kill_during_the_move() {
     let mut cluster = start(1, 2).await;
     let load = Load::start_paced(&cluster, TOPIC, 2, PACE);

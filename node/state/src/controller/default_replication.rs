@@ -3,7 +3,7 @@
 //! Nothing is known of a topic from before the feature, of a restored one, or of one whose growth was cancelled. Such a topic keeps
 //! its factor, and health names it while that is low. Internal topics have no entry: they always grow.
 
-use super::{ControllerState, DEFAULT_REPLICATION, TopicRecord, moves::Targets};
+use super::{ControllerState, DEFAULT_REPLICATION, TopicRecord, moves::Targets, protection};
 use crate::version;
 use imprint_proto::envelope;
 use std::{collections::BTreeMap, sync::Arc};
@@ -47,6 +47,14 @@ impl ControllerState {
         })
     }
 
+    /// Whether the topic goes back to one replica, since a cluster of two loses a node. That is how a single node is replaced, and a
+    /// topic that grew by itself meanwhile must not refuse it. Three replicas are never given up without a request.
+    pub fn shrinks_with_cluster(&self, topic: &TopicRecord) -> bool {
+        self.factor_origin(topic.topic_id) == FactorOrigin::Default
+            && self.default_replication() == 1
+            && !protection::is_protected(&topic.settings)
+    }
+
     fn factor_origin(&self, topic_id: u64) -> FactorOrigin {
         match self.sections.factor_origins.took_default.get(&topic_id) {
             Some(true) => FactorOrigin::Default,
@@ -73,11 +81,11 @@ impl ControllerState {
 
     /// Called before `targets` are set: gives this origin to the topics that they resize to anything but the default.
     pub(super) fn note_resized(&mut self, targets: &Targets, origin: FactorOrigin) {
+        let default = self.default_replication();
         let resized = self.partitions().filter(|(topic, partition)| {
             let size = targets.get(&partition.partition_id).map(Vec::len);
-            size.is_some_and(|size| {
-                size != self.target_nodes(partition).len() && size != DEFAULT_REPLICATION
-            }) && !topic.is_internal()
+            size.is_some_and(|size| size != self.target_nodes(partition).len() && size != default)
+                && !topic.is_internal()
         });
         for topic_id in Vec::from_iter(resized.map(|(topic, _)| topic.topic_id)) {
             self.set_factor_origin(topic_id, origin);

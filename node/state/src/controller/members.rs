@@ -242,8 +242,9 @@ impl ControllerState {
 
     fn check_enough_stay(&self) -> Result<(), Failure> {
         let staying = self.staying_nodes().count();
-        let needs = self.partitions().filter(|(topic, _)| !topic.is_internal());
-        let most = needs
+        let most = self
+            .partitions()
+            .filter(|(topic, _)| !topic.is_internal() && !self.shrinks_with_cluster(topic))
             .map(|(topic, partition)| (self.target_nodes(partition).len(), &topic.name))
             .max();
         let message = match most {

@@ -18,11 +18,11 @@ impl Membership {
     pub(crate) async fn follow_default_replication(&self) -> Result<(), Failure> {
         let state = self.node.controller();
         let topics = Vec::from_iter(state.below_default(FactorOrigin::Default));
-        if topics.is_empty() {
+        // Too few live nodes are no failure, which would delay the growth: a node registers just before it counts as up.
+        if topics.is_empty() || self.planner(&state).eligible().len() < state.default_replication()
+        {
             return Ok(());
         }
-        // No topic can grow while too few nodes are up.
-        self.planner(&state).growth(&topics)?;
         let outcome = self.grow(&state, &topics).await;
         if outcome.is_err() && topics.len() > 1 {
             for topic in topics {

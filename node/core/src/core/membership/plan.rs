@@ -24,7 +24,7 @@ pub(crate) struct Planner<'a> {
 
 impl Planner<'_> {
     /// The nodes that can take a replica now.
-    fn eligible(&self) -> Vec<u64> {
+    pub(super) fn eligible(&self) -> Vec<u64> {
         let staying = self.state.staying_nodes().map(|node| node.0);
         staying.filter(|node| self.alive.contains(node)).collect()
     }
@@ -64,6 +64,7 @@ impl Planner<'_> {
             true => wanted
                 .max(INTERNAL_REPLICATION)
                 .min(self.state.staying_nodes().count()),
+            false if self.state.shrinks_with_cluster(topic) => 1,
             false => wanted,
         }
     }

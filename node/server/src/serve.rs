@@ -72,7 +72,10 @@ pub fn run(args: ServeArgs) -> ExitCode {
             return ExitCode::from(EXIT_FAILED);
         }
     };
-    config::warn_if_unexpanded(&config.data_dir);
+    if let Err(problem) = config::check_expanded(&config.data_dir) {
+        say(problem);
+        return ExitCode::from(EXIT_CONFIG);
+    }
     if args.print_config {
         return print_config(&config::print(&config, &written));
     }

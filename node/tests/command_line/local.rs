@@ -20,11 +20,20 @@ fn an_unknown_log_level_is_reported() {
 }
 
 #[test]
-fn an_unexpanded_data_directory_is_reported() {
+fn an_unexpanded_data_directory_is_refused_unless_it_exists() {
     assert_eq!(config_warnings("--data-dir", "a~b"), "");
+    let dir = TempDir::new().unwrap();
     for path in ["~/x", "$HOME/x"] {
-        let log = config_warnings("--data-dir", path);
-        assert!(log.contains("not expanded") && log.contains(path), "{log}");
+        let mut serve = imprint(&["serve", "--print-config", "--data-dir", path]);
+        let refused = serve.current_dir(dir.path()).output().unwrap();
+        let said = stderr(&refused);
+        assert_eq!(status(&refused), 2, "{said}");
+        assert!(
+            said.contains("not expanded") && said.contains(path),
+            "{said}"
+        );
+        std::fs::create_dir_all(dir.path().join(path)).unwrap();
+        assert_eq!(status(&serve.output().unwrap()), 0);
     }
 }
 

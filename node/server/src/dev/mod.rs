@@ -250,7 +250,8 @@ pub fn run_command(
     if let Some(Err(error)) = context.map(|name| Store::locate()?.check_free(name)) {
         return complain(&error.to_string());
     }
-    if let Err(problem) = network.check(args.nodes) {
+    let data = args.data.as_deref().map_or(Ok(()), config::check_expanded);
+    if let Err(problem) = network.check(args.nodes).and(data) {
         say(format_args!("imprint dev: {problem}"));
         return ExitCode::from(EXIT_CONFIG);
     }
@@ -263,9 +264,6 @@ pub fn run_command(
         Ok(log) => log,
         Err(error) => return complain(&format!("can't start logging: {error}")),
     };
-    if let Some(data) = &args.data {
-        config::warn_if_unexpanded(data);
-    }
     let data = match DataDir::make(args.data.clone()) {
         Ok(data) => data,
         Err(error) => return complain(&format!("can't create the data directory: {error}")),

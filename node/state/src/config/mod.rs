@@ -205,14 +205,16 @@ pub fn load_within(
     }
 }
 
-/// Warns about a data directory that starts with `~` or a variable. The path stays as it is: a node may already have data there.
-pub fn warn_if_unexpanded(data_dir: &Path) {
-    if data_dir.to_string_lossy().starts_with(['~', '$']) {
-        let actual = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
-        tracing::warn!(
-            "data directory {data_dir:?}: ~ and variables are not expanded, so this is {actual:?}; use an absolute path"
-        );
+/// Refuses a new data directory that starts with `~` or a variable. It would lie under the working directory, perhaps outside the
+/// volume that was meant. One that exists stays in use, since a node may have data there.
+pub fn check_expanded(data_dir: &Path) -> Result<(), String> {
+    if !data_dir.to_string_lossy().starts_with(['~', '$']) || data_dir.exists() {
+        return Ok(());
     }
+    let actual = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
+    Err(format!(
+        "data directory {data_dir:?}: ~ and variables are not expanded, so this would be {actual:?}; use an absolute path"
+    ))
 }
 
 impl NodeConfig {

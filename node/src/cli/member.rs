@@ -110,7 +110,7 @@ fn show(
                 text.push('\n');
             }
         } else {
-            text.push_str("start the node on an empty data directory: it rejoins automatically\n");
+            text.push_str("start the node on an empty data directory, with seeds that name another member: it then rejoins\n");
         }
         text
     })

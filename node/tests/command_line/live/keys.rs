@@ -75,7 +75,9 @@ fn a_compacted_topic_whose_keys_fit_no_hash_takes_a_key_only_if_told_how() {
     assert_eq!(live.sorted(r"consume t -e -f %k\n").len(), 60);
     live.pipe("produce t -K : -Z --partitioner murmur2", "key1:\n");
     live.ok("topic alter t --set partitioner=crc32 --move-keys");
-    live.pipe("produce t -K : -Z", "key1:\n");
+    live.pipe("produce t -K :", "key1:v\n");
+    let tombstone = live.run("produce t -K : -Z", "key2:\n");
+    assert_reports(&tombstone, 1, "accept that with --partitioner crc32");
 }
 
 #[test]

@@ -100,7 +100,7 @@ impl Fetch {
                 "no known hash placed the keys of compacted topic {:?}, so a new value or a tombstone would miss the old one: \
                  name the partition (--partition), or accept that with --partitioner or `{}`",
                 topic.name,
-                suggest("topic alter").arg(&topic.name).flag("--set", "partitioner=murmur2")
+                suggest("topic alter").arg(&topic.name).flag("--set", "partitioner=murmur2").switch("--move-keys")
             )));
         }
         let chosen = found.unwrap_or(preferred(topic));

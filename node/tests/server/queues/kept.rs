@@ -104,6 +104,8 @@ async fn more_messages_than_may_be_in_flight_are_kept_and_all_return() {
         assert_eq!(BTreeSet::from_iter(offsets).len(), 500);
         let kept = finished(client, "q").await.kept;
         assert_eq!(kept, expected as u64 - 500);
+        let series = r#"imprint_queue_kept_messages{group="q",topic="t",partition="0"}"#;
+        assert_eq!(metric(&broker, series).await, Some(kept));
         let is_named = async || health(client).await.contains("500 message(s) are kept");
         eventually!("health follows", is_named().await == (kept > 0)).await;
         assert_eq!(client.queues().retry("q", None, &[]).await.unwrap(), kept);

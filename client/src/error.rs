@@ -163,6 +163,13 @@ impl ClientError {
         )
     }
 
+    /// The report of `count` offsets that were removed before they were read, where no call has failed.
+    pub(crate) fn removed(count: u64, message: String) -> ClientError {
+        let (code, reason) = (Code::OutOfRange, "OFFSET_OUT_OF_RANGE");
+        ClientError::local(code, reason, String::new(), Outcome::Refused, "")
+            .of_trimmed(count, message)
+    }
+
     /// The same error as the report of `count` offsets that were removed before they were read.
     pub(crate) fn of_trimmed(mut self, count: u64, message: String) -> ClientError {
         (self.0.trimmed, self.0.message) = (Some(count), message);
@@ -254,8 +261,8 @@ impl ClientError {
         self.0.details.offsets
     }
 
-    /// How many offsets retention or a trim removed before they were read, if that stopped a consumer or a worker. See
-    /// [`OnTrimmed`](crate::OnTrimmed).
+    /// How many offsets retention or a trim removed before they were read, if that stopped a consumer or a worker. For tombstones
+    /// that a group may have missed, it is an upper bound. See [`OnTrimmed`](crate::OnTrimmed).
     pub fn trimmed(&self) -> Option<u64> {
         self.0.trimmed
     }

@@ -176,22 +176,18 @@ impl GroupConsumer {
             return Ok(());
         }
         let committed = self.groups.committed(&self.group, &new).await?;
-        let committed: BTreeMap<TopicPartition, (u64, CommitMetadata)> = committed
-            .iter()
-            .map(|one| {
-                let partition = TopicPartition::new(&one.topic, one.partition);
-                (
-                    partition,
-                    (one.next_offset, CommitMetadata::parse(&one.metadata)),
-                )
-            })
-            .collect();
+        let committed = BTreeMap::from_iter(
+            (committed.iter()).map(|one| (TopicPartition::new(&one.topic, one.partition), one)),
+        );
         let unread = new.iter().filter(|one| !committed.contains_key(*one));
-        let unread = unread.cloned().collect();
-        let starts = self.start_resolver.resolve_all(&self.group, unread).await?;
+        let (unread, resolver) = (Vec::from_iter(unread.cloned()), &self.start_resolver);
+        let mut starts = resolver.resolve_all(&self.group, unread.clone()).await?;
+        let missed = Box::pin(resolver.added_and_trimmed(&self.group, &unread)).await?;
+        starts.extend(missed.into_iter().map(|one| (one, Start::Resolved(0))));
         let ids = self.ids_of(&new, share).await?;
         for (partition, ids) in new.iter().zip(ids) {
-            let found = committed.get(partition).copied();
+            let commit = committed.get(partition);
+            let found = commit.map(|one| (one.next_offset, CommitMetadata::parse(&one.metadata)));
             if let Some((next, note)) = found {
                 self.commits.start_tracking(partition, next, note, true);
             }
@@ -207,7 +203,8 @@ impl GroupConsumer {
             }
             let next = found.map(|(next, _)| next).or(start);
             let note = found.map_or(CommitMetadata::default(), |(_, note)| note);
-            let held = OwnedPartition::new(ids, position, next, note);
+            let mut held = OwnedPartition::new(ids, position, next, note);
+            held.committed_at_us = commit.map(|one| one.committed_at_us);
             self.owned.insert(partition.clone(), held);
             self.start_reading(partition);
         }

@@ -9,7 +9,7 @@ use super::owned_partition::{OwnedPartition, ReadState};
 use super::received::{BufferedReply, Received};
 use super::{GroupConsumer, MAX_BATCH_WITH_DEAD_LETTERS};
 use crate::client::Position;
-use crate::consumer::{ConsumeError, ReaderEvent, unbounded_assignment};
+use crate::consumer::{ConsumeError, OnTrimmed, ReaderEvent, unbounded_assignment};
 use crate::partition::TopicPartition;
 use futures_util::FutureExt;
 use std::time::Duration;
@@ -117,6 +117,14 @@ impl GroupConsumer {
                 return Err(GroupError::Read { partition, error });
             }
         };
+        if self.options.on_trimmed == OnTrimmed::Fail
+            && let Err(error) = held.check_tombstones(&partition, &fetched)
+        {
+            held.state = ReadState::BackingOffUntil(Instant::now() + self.options.retry_after);
+            self.stop_reading(&partition);
+            let error = error.into();
+            return Err(GroupError::Read { partition, error });
+        }
         if let Some(ends) = &self.stop_offsets {
             let end = ends.get(&partition).copied().unwrap_or(0);
             fetched.truncate_at(end);

@@ -29,7 +29,7 @@ pub use job::{Job, Verdict};
 
 use crate::client::Client;
 use crate::consumer::OnTrimmed;
-use crate::error::{ClientError, Outcome};
+use crate::error::ClientError;
 use crate::group::{default_member_name, new_member_id};
 use crate::retry;
 use imprint_proto::v1;
@@ -40,7 +40,6 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
-use tonic::Code;
 
 /// The long poll of a worker that waits indefinitely.
 const LONG_POLL: Duration = Duration::from_secs(5);
@@ -186,14 +185,7 @@ impl Worker {
         let queue = &self.locks.worker.group;
         let message =
             format!("retention or a trim removed {count} unfinished message(s) of queue {queue}");
-        let error = ClientError::local(
-            Code::OutOfRange,
-            "OFFSET_OUT_OF_RANGE",
-            String::new(),
-            Outcome::Refused,
-            "",
-        );
-        Err(error.of_trimmed(count, message))
+        Err(ClientError::removed(count, message))
     }
 
     /// Acknowledges several jobs, with one call for each partition. The results are in the order of `jobs`.

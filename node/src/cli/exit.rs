@@ -261,7 +261,7 @@ impl CliError {
         }
         if let CliError::Trimmed(_) = self {
             return vec![
-                "--on-trimmed start skips them, and goes on with the oldest message that is left"
+                "--on-trimmed start skips them, and goes on with the next message that is left"
                     .to_owned(),
             ];
         }

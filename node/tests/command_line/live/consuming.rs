@@ -37,6 +37,56 @@ fn a_group_that_was_passed_by_a_trim_fails_until_it_is_told_to_skip() {
 }
 
 #[test]
+fn a_group_fails_at_a_partition_that_was_added_and_trimmed_while_it_was_stopped() {
+    let live = with_numbers(1);
+    assert_eq!(live.ok("consume t -g g -e"), "0\n");
+    live.ok("topic add-partitions t --total 2");
+    live.pipe("produce t -p 1", &numbers(0..10));
+    live.ok("topic trim t -p 1 --before 9 -y");
+    for _ in 0..2 {
+        assert_reports(&live.run("consume t -g g -e", ""), 1, "removed 9 offset(s)");
+    }
+    assert_eq!(live.ok("consume t -g g -e --on-trimmed start"), "9\n");
+    assert_eq!(live.sorted("consume t -g new -e").len(), 2);
+}
+
+#[test]
+fn a_group_that_resumes_before_expired_tombstones_fails_until_it_is_told_to_skip() {
+    let live = Live::start(1);
+    live.ok("topic create t --set cleanup.policy=compact");
+    live.pipe("produce t -K :", "gone:1\nkept:2\n");
+    live.ok("group seek unstarted t --to 0 -y");
+    for group in ["prompt", "late"] {
+        assert_eq!(live.ok(&format!("consume t -g {group} -e")), "1\n2\n");
+    }
+    live.pipe("produce t -K : -Z", "gone:\na:3\nb:4\n");
+    live.ok("topic compact t --wait");
+    assert_eq!(live.ok("consume t -g prompt -e"), "\n3\n4\n");
+
+    live.ok("topic alter t --set delete.retention.ms=0 --yes");
+    eventually!(
+        blocking,
+        within = PATIENCE,
+        "the tombstone is removed",
+        live.ok("consume t -e"),
+        |read| read == "2\n3\n4\n"
+    );
+    for _ in 0..2 {
+        let output = live.run("consume t -g late -e", "");
+        assert_reports(&output, 1, "may miss that keys were deleted");
+        assert_reports(&output, 1, "--on-trimmed start");
+        assert_eq!(output.stdout, b"");
+    }
+    assert_eq!(live.ok("consume t -g late -n 1 --on-trimmed start"), "3\n");
+    assert_eq!(live.ok("consume t -g late -e"), "4\n");
+    // These have never seen the deleted value.
+    for group in ["new", "unstarted"] {
+        assert_eq!(live.ok(&format!("consume t -g {group} -n 1")), "2\n");
+        assert_eq!(live.ok(&format!("consume t -g {group} -e")), "3\n4\n");
+    }
+}
+
+#[test]
 fn a_trimmed_position_fails_without_a_group_too() {
     let live = with_numbers(10);
     live.ok("topic trim t --before 7 -y");

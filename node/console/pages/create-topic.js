@@ -13,7 +13,7 @@ const DEFAULT_REPLICATION = "3, or one per node";
 /** @param {Context} context */
 export function createTopicAction({ session, cluster, signal }) {
   return new Action(session, "Create topic", () => {
-    const form = new Form({ name: "", partitions: "1", replication: "", settings: "", exclude: "" });
+    const form = new Form({ name: "", partitions: "1", replication: "", settings: "" });
     const count = { type: "number", min: 1, max: 5000 };
     const rule = {
       required: true,
@@ -29,10 +29,9 @@ export function createTopicAction({ session, cluster, signal }) {
         form.input("Replication factor", "replication", { ...count, placeholder: DEFAULT_REPLICATION }),
       ),
       form.pairs("Settings, one name=value per line", "settings", "retention_ms=7d\ncleanup_policy=compact"),
-      form.checkbox("Exclude it from any link that would copy such a topic", "exclude"),
     ];
     function review() {
-      const { name, partitions, replication, exclude } = form.values;
+      const { name, partitions, replication } = form.values;
       const settings = pairs(form.values.settings);
       const all = facts([
         ["Name", h("b", {}, name)],
@@ -42,7 +41,7 @@ export function createTopicAction({ session, cluster, signal }) {
       ]);
       async function apply() {
         const numbers = { partitions: Number(partitions), replication: Number(replication) };
-        const request = { name, ...numbers, settings: Object.fromEntries(settings), exclude_from_links: Boolean(exclude) };
+        const request = { name, ...numbers, settings: Object.fromEntries(settings) };
         const { warnings } = await post("create-topic", request, signal);
         await cluster.load();
         const created = notice("good", "Created the topic ", link("topics", name), ".");

@@ -58,9 +58,6 @@ pub(super) struct NewTopic {
     /// 0: the default.
     replication: u32,
     settings: BTreeMap<String, String>,
-    /// First exclude the name from the links that would copy it.
-    #[serde(default)]
-    exclude_from_links: bool,
 }
 
 pub(super) async fn create_topic(
@@ -68,17 +65,6 @@ pub(super) async fn create_topic(
     mut new: NewTopic,
     context: &CallContext,
 ) -> Result<Value, Failure> {
-    if new.exclude_from_links && !new.name.contains('*') {
-        let links = Vec::from_iter(core.controller().links_wanting(&new.name).cloned());
-        for name in links {
-            let request = v1::UpdateLinkRequest {
-                name,
-                exclude_topics: vec![new.name.clone()],
-                ..Default::default()
-            };
-            act(core, request, None, context).await?;
-        }
-    }
     if core.control.is_or_becomes_active(version::TRANSACTIONS) {
         let transactions = new.settings.entry(TRANSACTIONS.name.to_owned());
         transactions.or_insert_with(|| true.to_string());

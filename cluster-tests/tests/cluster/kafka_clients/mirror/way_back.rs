@@ -141,13 +141,20 @@ async fn long_records_and_groups_go_back_to_kafka_exactly_once_as_the_page_says(
     let moved = &TOPICS[..4];
     let create = Vec::from_iter(moved.iter().map(|topic| format!("create {topic} 2 1"))).join("; ");
     let history = "write orders 100; write orders-transactions 100; write orders-idle 10; commit audit orders 5";
-    steps(&there, &format!("{create}; {history}")).await;
+    let others = "create rates 1 1; write rates 10; create table 1 1; write table 10";
+    steps(&there, &format!("{create}; {history}; {others}")).await;
     ok(
         &cluster,
-        &format!("mirror create old --kafka {there} --topics orders*"),
+        &format!("mirror create old --kafka {there} --topics orders*,rates,table"),
     );
     wait_state(&cluster, moved, "mirroring").await;
-    ok(&cluster, "mirror promote orders*");
+    wait_state(&cluster, &["rates", "table"], "mirroring").await;
+    ok(&cluster, "mirror promote orders* table");
+    steps(
+        &here,
+        "write table 5; commit audit rates 7; commit audit table 12",
+    )
+    .await;
 
     // The group `audit` stays in the history, `billing` stops among the new records, and `shipping` reads them all.
     steps(
@@ -181,6 +188,13 @@ async fn long_records_and_groups_go_back_to_kafka_exactly_once_as_the_page_says(
             .await
             .contains("the same cluster")
     );
+    ok(
+        &cluster,
+        "topic alter table --set cleanup_policy=compact --set delete_retention_ms=0ms --yes",
+    );
+    let table = page.block("prepare").replace("orders.*", "table");
+    let said = page.refusal(&table).await;
+    assert!(said.contains("--accept-stale-keys"), "{said}");
     page.run("prepare").await;
     let said = page.refusal(&page.block("prepare")).await;
     assert!(said.contains("prepared already"), "{said}");
@@ -235,6 +249,10 @@ async fn long_records_and_groups_go_back_to_kafka_exactly_once_as_the_page_says(
     );
     let groups = page.block("group").replace("billing", "audit billing");
     run(&mut page.shell(&groups), "").await;
+    let positions = steps(&there, "positions audit").await;
+    for position in ["audit rates 0 7", "audit table 0 10"] {
+        assert!(positions.contains(position), "{positions}");
+    }
     for group in ["audit", "billing", "shipping"] {
         let (actual, expected) = (unread(&there, group).await, unread(&here, group).await);
         assert_eq!(expected.is_empty(), group == "shipping");

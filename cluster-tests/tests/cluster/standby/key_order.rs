@@ -185,7 +185,8 @@ async fn refuses_only_the_ordered_queue(old: &Cluster) -> Cluster {
         1,
         "FEATURE_INACTIVE",
     );
-    let main = one_node(&[]).await;
+    // From logical version 9, every topic has a partitioner, which `old` would refuse first.
+    let main = one_node(&[("IMPRINT_CLUSTER_MAX_VERSION", "8")]).await;
     all_ok(
         &main,
         &[

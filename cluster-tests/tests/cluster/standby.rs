@@ -118,8 +118,14 @@ async fn wait_round(standby: &Cluster) {
 
 /// Runs a block of the manual in the standby's directory.
 fn step(main: &Cluster, standby: &Cluster, name: &str) -> String {
+    step_with(main, standby, name, "")
+}
+
+/// As [`step`], with further flags for the commands that name the link.
+fn step_with(main: &Cluster, standby: &Cluster, name: &str, flags: &str) -> String {
     let servers = standby.servers().join(",");
     let script = blocks(&document("docs/standby.md"), &format!("```sh {name}"))
+        .replace("--link main", &format!("--link main {flags}"))
         .replace("main1:7460", &main.servers().join(","))
         .replace("http://main1:8081", &main.registry_urls())
         .replace("standby1:7460", &servers);
@@ -353,7 +359,7 @@ async fn followed_rights_reach_only_the_links_resources_and_local_ones_win() {
     standby.kill_all();
     standby.start_all().await;
     for lack in ["schemas", "user \"admin\"", "app: write on every"] {
-        let line = "mirror failover --link main --dry-run --force";
+        let line = "mirror failover --link main --dry-run --force --ignore source-unseen";
         says(&standby, line, 0, &format!("not followed: {lack}"));
     }
     replace_with_empty(&mut main).await;

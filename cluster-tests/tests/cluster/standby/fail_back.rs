@@ -72,7 +72,9 @@ async fn failing_back_as_the_page_says_loses_and_doubles_nothing() {
     main.kill_all();
     standby.start_all().await;
     let offsets = "shop.orders: promoted at partition:offset 0:2 1:1";
-    assert!(step(&main, &standby, "failover").contains(offsets));
+    let unseen = "--ignore source-unseen";
+    says(&standby, "mirror failover --link main --yes", 1, unseen);
+    assert!(step_with(&main, &standby, "failover", unseen).contains(offsets));
     says(&standby, "mirror status", 0, offsets);
     write(&standby, 0, "g");
     produce_with_new_schema(&standby, "idle", "meanwhile");

@@ -265,7 +265,9 @@ async fn groups_of_a_drill_are_named_and_followed_again_also_without_the_source(
     );
     ok(&standby, "mirror follow-group app-* returned --yes");
     ok(&standby, "mirror follow-group app-moved --yes");
-    assert_eq!(named("mirror failover t --yes"), expected[5..]);
+    says(&standby, "mirror failover t --yes", 1, "source-unseen");
+    let failover = "mirror failover t --yes --ignore source-unseen";
+    assert_eq!(named(failover), expected[5..]);
     for (reader, next) in [
         ("-g app-ahead", "6"),
         ("-g app-behind", "6"),

@@ -84,7 +84,7 @@ pub enum MirrorCommand {
     Delete {
         /// Link
         name: String,
-        /// Also after a failover, although a fail-back can then no longer find the records that were not copied
+        /// Also after a failover or late writes at the source, although a fail-back can then no longer find the records that were not copied
         #[arg(long)]
         abandon_lag: bool,
     },

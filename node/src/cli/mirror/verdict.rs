@@ -4,9 +4,12 @@ use super::lines;
 use crate::cli::{context::Context, exit::CliError, output};
 use clap::builder::PossibleValuesParser;
 use imprint_client::v1::{self, SwitchStep, preview_switch_request::Step};
-use imprint_node_state::support::{
-    findings::Code,
-    link_view::{self, sentence, step_name, stop_of},
+use imprint_node_state::{
+    failure::source::refusal_of,
+    support::{
+        findings::Code,
+        link_view::{self, sentence, step_name, stop_of},
+    },
 };
 use serde_json::json;
 use std::time::Duration;
@@ -72,7 +75,7 @@ pub fn show_preview(
     })?;
     refusal.map_or(Ok(()), |one| {
         Err(CliError::refused(
-            link_view::refusal_of(one, step).name(),
+            refusal_of(one, step).name(),
             &sentence(one, Some(step)),
         ))
     })

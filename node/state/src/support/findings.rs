@@ -2,7 +2,6 @@
 //!
 //! The codes are promised in JSON. `docs/findings.md` and `imprint explain` are made from this table.
 
-use crate::failure::Subreason;
 use imprint_proto::v1::SwitchStep as Step;
 
 /// The flag that lets a step go on in spite of a finding.
@@ -113,13 +112,13 @@ codes! {
     NotCopied = "not-copied", [Promote: AbandonTopic, Failover: Ignore],
         "The link skips a matching topic.";
     NotFollowed = "not-followed", [Failover: Ignore],
-        "Schemas, users or queue settings of an Imprint source are not followed, so a switch does not bring them. It stops a failover if the records or queues may need them, and nobody chose that.";
+        "Schemas, users or queue settings of an Imprint source are not followed, so a switch does not bring them. It stops a failover if the link leaves out a dead-letter topic for want of an owner, or schemas that any topic may use.";
     NotReached = "not-reached", [MoveGroup: None],
         "A mirror lacks records that the group has read at the source.";
     OffsetsAhead = "offsets-ahead", [Failover: Force],
         "The copied group offsets may be ahead of a mirror's records.";
     OffsetsUnknown = "offsets-unknown", [MoveGroup: None, Promote: AbandonGroup, Failover: Ignore],
-        "A group's offsets at the source cannot be read, or are not final.";
+        "A group's offsets at the source cannot be read, are not final, or were not copied.";
     OffsetsWait = "offsets-wait", [Failover: Ignore],
         "The copying of group offsets waits for a topic that may hold their output.";
     OpenTransaction = "open-transaction", [Promote: None],
@@ -142,8 +141,8 @@ codes! {
         "The source has schemas that the mirrors may use, and that the link does not bring. Such records cannot be decoded here, or decode wrongly.";
     Sealed = "sealed", [],
         "A promotion or failover has begun to seal a mirror, and has not finished.";
-    SourceUnseen = "source-unseen", [MoveGroup: None, Promote: None],
-        "The source was not seen lately, so what only it can tell is unknown.";
+    SourceUnseen = "source-unseen", [MoveGroup: None, Promote: None, Failover: Ignore],
+        "The source was not seen lately, so what only it can tell is unknown. It stops a failover if no node remembers a look at the source.";
     StillWritten = "still-written", [Promote: None],
         "A producer still writes at the source.";
     Suspect = "suspect", [MoveGroup: Ignore],
@@ -166,17 +165,6 @@ impl Code {
     pub fn flag(self, step: Step) -> Option<Flag> {
         let stop = self.stops().iter().find(|(stopped, _)| *stopped == step);
         stop.map(|(_, flag)| *flag)
-    }
-
-    /// The reason with which such a finding refuses a step. A released refusal keeps the reason that it had.
-    pub fn refusal(self, step: Step) -> Subreason {
-        match (self, step, self.flag(step)) {
-            (_, Step::Failover, Some(Flag::Ignore))
-            | (Self::HiddenTopics | Self::Schemas | Self::UsedHere, ..) => {
-                Subreason::ConfirmationRequired
-            }
-            _ => Subreason::MirrorRefused,
-        }
     }
 
     /// The values of a step's `--ignore`.

@@ -1,7 +1,5 @@
 //! A link as the command line and the console show it.
 
-use super::findings::Code;
-use crate::failure::Subreason;
 use imprint_proto::v1::{self, link_source::Kind};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -28,11 +26,6 @@ pub fn sentence(finding: &v1::SwitchFinding, step: Option<v1::SwitchStep>) -> St
         }
         Some(stop) => format!("{sentence}; {} ignores that", stop.flag),
     }
-}
-
-/// The reason with which a finding refuses a step.
-pub fn refusal_of(finding: &v1::SwitchFinding, step: v1::SwitchStep) -> Subreason {
-    Code::named(&finding.code).map_or(Subreason::MirrorRefused, |code| code.refusal(step))
 }
 
 /// `SWITCH_STEP_MOVE_GROUP` becomes `move-group`.

@@ -100,6 +100,18 @@ fn after_a_switch_a_new_topic_waits_although_the_link_names_it() {
 }
 
 #[test]
+fn a_link_that_has_seen_late_writes_is_deleted_only_on_request() {
+    let sites = Sites::start();
+    let Sites { source, here, .. } = &sites;
+    sites.link("a");
+    here.ok("mirror promote a");
+    source.pipe("produce a", "late\n");
+    sites.until_says("mirror status", "before its promotion");
+    assert_reports(&here.run("mirror delete main", ""), 1, "--abandon-lag");
+    here.ok("mirror delete main --abandon-lag");
+}
+
+#[test]
 fn the_status_names_only_what_its_user_may_list() {
     const PASSWORD: &str = "correct horse";
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -171,7 +183,8 @@ fn a_topic_takes_a_name_from_a_link_only_once_that_is_excluded() {
         1,
         "is a mirror",
     );
-    here.ok("mirror update main --exclude new1");
+    here.ok("mirror update main --exclude new1,own*");
+    assert_reports(&here.run("mirror add main own1", ""), 1, "excludes");
     assert_eq!(stderr(&here.run("topic create new1", "")), "");
 
     source.ok("topic create new0 new1 new2");

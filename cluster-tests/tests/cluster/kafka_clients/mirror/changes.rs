@@ -132,7 +132,7 @@ async fn assert_moves_lose_nothing(seeds: Range<u64>) {
         let (session, mut broken) = (Session::new(&kafka, &cluster), Vec::new());
         for seed in seeds.clone().skip(first).step_by(AT_A_TIME) {
             match Box::pin(moves::run(seed, &session, &cluster.client())).await {
-                Ok(()) => _ = ok(&cluster, &format!("mirror delete s{seed}-")),
+                Ok(()) => _ = ok(&cluster, &format!("mirror delete s{seed}- --abandon-lag")),
                 Err(how) => broken.push(format!("seed {seed}: {how}")),
             }
         }

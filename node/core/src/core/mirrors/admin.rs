@@ -6,6 +6,7 @@ use super::{
 };
 use crate::{
     controller::{
+        ControllerState,
         mirrors::{
             LinkRecord, LinkSpec, SourceRecord,
             links::{CreateLink, DeleteLink, ExcludeTopics, UpdateLink},
@@ -208,16 +209,40 @@ impl Mirrors {
     ) -> Result<v1::DeleteLinkResponse, Failure> {
         let state = self.fresh_state(context).await?;
         let (name, mirrors) = (&request.name, &state.sections.mirrors);
-        if mirrors.link(name)?.has_failed_over && state.has_switched(name) && !request.abandon_lag {
+        let has_failed_over = mirrors.link(name)?.has_failed_over;
+        if state.has_switched(name)
+            && !request.abandon_lag
+            && (has_failed_over || self.is_source_ahead(&state, name, context).await)
+        {
+            let way_on = match mirrors.is_from_kafka(name) {
+                true => "copy them from the promoted offsets that `imprint mirror status` shows",
+                false => "`imprint mirror fail-back save` saves them and deletes the link",
+            };
             return Err(Subreason::ConfirmationRequired.failure(format!(
-                "link {name:?} was failed over, and alone knows where the records begin that only its source has; \
-                 `imprint mirror fail-back save` saves those and deletes the link, and --abandon-lag gives them up"
+                "after a failover or late writes, link {name:?} alone knows where the records begin that only its source has; \
+                 {way_on}, and --abandon-lag gives them up"
             )));
         }
         self.control
             .mutate(DeleteLink { name: request.name }, context)
             .await
             .map(|_| v1::DeleteLinkResponse {})
+    }
+
+    /// Whether a link that has switched has seen records at its source beyond the promoted offsets.
+    async fn is_source_ahead(
+        &self,
+        state: &ControllerState,
+        link: &str,
+        context: &CallContext,
+    ) -> bool {
+        let report = self.gather_reports(context).await;
+        let source_end = |id| report.links.get(link)?.source_ends.get(&id).copied();
+        state.sections.mirrors.of_link(link).any(|(name, mirror)| {
+            let mut partitions = state.topics[name].partitions.iter().zip(&mirror.partitions);
+            partitions
+                .any(|(here, copied)| source_end(here.partition_id) > Some(copied.promoted_end))
+        })
     }
 
     pub async fn resume(

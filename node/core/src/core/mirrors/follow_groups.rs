@@ -231,10 +231,15 @@ impl Mirrors {
         let unfollowed = self.unfollowed(&node_context()).await?;
         let used = groups.iter().filter(|name| unfollowed.contains_key(**name));
         let used = Vec::from_iter(used.filter_map(|name| noted.get_key_value(*name)));
-        match self
-            .follow_all(state, (link, &mirrors), &used, &unfollowed)
-            .await?
-        {
+        let followed = self.follow_all(state, (link, &mirrors), &used, &unfollowed);
+        let named = |failure: Failure| Failure {
+            message: format!(
+                "a group can't be put back: {}; --keep-group leaves it where it is",
+                failure.message
+            ),
+            ..failure
+        };
+        match followed.await.map_err(named)? {
             None => Ok(()),
             Some(name) => Err(Failure::new(
                 Reason::NotReady,

@@ -1,6 +1,6 @@
 //! The commands that change a link as a whole.
 
-use super::{LinkRecord, LinkSpec, SourceRecord, matches_any, no_link, refused};
+use super::{LinkRecord, LinkSpec, SourceRecord, matches, matches_any, no_link, refused};
 use crate::{
     access::users::Users,
     controller::{ControllerState, mutation::Mutation, settings, users},
@@ -135,6 +135,11 @@ impl Mutation for UpdateLink {
         for pattern in self.add_topics {
             deleted.remove(&pattern);
             excluded.retain(|one| *one != pattern);
+            if let Some(wider) = excluded.iter().find(|one| matches(one, &pattern)) {
+                return Err(refused(format!(
+                    "the link excludes {wider:?}: add that pattern, and then exclude fewer names"
+                )));
+            }
             if !spec.topics.contains(&pattern) {
                 spec.topics.push(pattern);
             }

@@ -105,6 +105,18 @@ fn a_later_schema_that_cannot_come_holds_up_only_its_topic() {
 }
 
 #[test]
+fn the_registry_is_writable_again_once_the_link_is_deleted() {
+    let sites = Sites::start();
+    pay(&sites);
+    sites.link("a");
+    assert!(sites.here.ok("schema configure").contains("READONLY"));
+    sites.here.ok("topic delete a -y");
+    sites.here.ok("mirror delete main");
+    sites.until_says("schema configure", "READWRITE");
+    register_rival(&sites);
+}
+
+#[test]
 fn two_links_from_one_source_share_its_registry() {
     let sites = Sites::start();
     let Sites { source, here, .. } = &sites;
@@ -142,9 +154,10 @@ fn a_queue_keeps_its_settings_and_a_local_one_of_that_name_gets_none() {
     assert_eq!(here.ok("group configure local"), own);
 }
 
-#[test]
-fn with_logins_dead_letters_come_only_with_a_users_rights() {
-    const PASSWORD: &str = "correct horse";
+const PASSWORD: &str = "correct horse";
+
+/// Also returns the password's file.
+fn with_logins() -> (Sites, tempfile::NamedTempFile) {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, PASSWORD).unwrap();
     let mut sites = Sites::start_with(&[
@@ -152,6 +165,29 @@ fn with_logins_dead_letters_come_only_with_a_users_rights() {
         ("auth.admin_password_file", file.path().to_str().unwrap()),
     ]);
     sites.here.login = Some(("admin", PASSWORD));
+    (sites, file)
+}
+
+#[test]
+fn a_failover_stops_for_queue_settings_that_the_link_fails_to_follow() {
+    let (mut sites, file) = with_logins();
+    let password = format!("--new-password-file {}", file.path().display());
+    sites.here.ok(&format!("user create owner {password}"));
+    sites.here.ok("acl grant owner admin --cluster");
+    sites.here.login = Some(("owner", PASSWORD));
+    sites.source.ok("group reset jobs a --to start -y");
+    sites.link("a --follow queues");
+    sites.here.login = Some(("admin", PASSWORD));
+    sites.here.ok("acl revoke owner admin --cluster");
+    sites.until_says("mirror status", "may not make these changes");
+    sites.source.ok("group configure jobs --delay 3d");
+    sites.until_says("mirror status", "would lack");
+    assert_reports(&sites.here.run(FAILOVER, ""), 1, "--ignore queue-settings");
+}
+
+#[test]
+fn with_logins_dead_letters_come_only_with_a_users_rights() {
+    let (sites, _file) = with_logins();
     let Sites { source, here, .. } = &sites;
     source.ok("group reset jobs a --to start -y");
     source.ok("group configure jobs --delay 3d --dead-letter b");

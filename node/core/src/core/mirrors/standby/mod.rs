@@ -182,8 +182,9 @@ impl Mirrors {
                 continue;
             }
             let end = async {
+                // Nobody has asked a link with the default to lock the registry, so its deletion ends that too.
                 if following.spec.schemas
-                    && state.has_switched(&following.link)
+                    && (state.has_switched(&following.link) || following.spec.is_default)
                     && state.registry_link().is_none()
                 {
                     self.set_registry_mode(READWRITE, context).await?;

@@ -1,6 +1,6 @@
 //! The rules about the schemas and queue settings that a link's data needs, and that the link does not bring.
 
-use super::{Ask, Case, Code, Effect, Finding, Here, Step, Subject, seen};
+use super::{Ask, Case, Code, Effect, Finding, Here, Step, Subject};
 use crate::{
     controller::{ControllerState, mirrors::topics::MirrorName},
     core::mirrors::{Mirrors, standby::is_needed},
@@ -21,26 +21,21 @@ pub(super) fn unmet(case: &Case<'_>, _: &Here) -> Vec<Finding> {
     let Some(link) = link.filter(|_| is_asked && !case.mirrors.is_empty()) else {
         return Vec::new();
     };
-    let about = |effect, text| {
-        Finding::new(Code::NotFollowed, (Subject::Link, name), effect, text).refuses(Step::Failover)
-    };
-    if state.follows_nothing_unasked(name) && seen::age_ms(case).is_none() {
-        let text = format!(
-            "link {name:?} follows no schemas or queue settings, and it is unknown whether its topics need any"
-        );
-        let way_on = "if they have schemas, import those with `imprint schema import`";
-        return vec![about(Effect::Unknown, text).way_on(way_on)];
-    }
     let following = state.following(link.first_producer_id).into_iter();
-    let needed = following.flat_map(|one| &one.omissions);
-    let count = needed.filter(|omission| is_needed(omission)).count();
-    Vec::from_iter((count > 0).then(|| {
+    let mut omissions = following.flat_map(|one| &one.omissions);
+    Vec::from_iter(omissions.any(|one| is_needed(one)).then(|| {
         let text = format!(
             "link {name:?} leaves out schemas or dead-letter topics that a failover would need"
         );
-        about(Effect::LeavesBehind, text)
-            .way_on("`imprint mirror status` lists them as not followed")
-            .in_health()
+        Finding::new(
+            Code::NotFollowed,
+            (Subject::Link, name),
+            Effect::LeavesBehind,
+            text,
+        )
+        .refuses(Step::Failover)
+        .way_on("`imprint mirror status` lists them as not followed")
+        .in_health()
     }))
 }
 

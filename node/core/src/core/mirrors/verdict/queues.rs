@@ -103,6 +103,8 @@ fn plan<'a>(case: &Case<'_>, source: &SourceFacts<'a>) -> Vec<Planned<'a>> {
 
 pub(super) fn settings(case: &Case<'_>, source: &SourceFacts<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
+    let is_failing = following(case.state, case.link).is_some_and(|one| !one.problems.is_empty());
+    let will_come = follows_queues(case) && !is_failing;
     for Planned {
         group,
         topic,
@@ -128,8 +130,8 @@ pub(super) fn settings(case: &Case<'_>, source: &SourceFacts<'_>) -> Vec<Finding
             ));
             findings.push(finding.way_on("if it has any, set them with `imprint group configure`"));
         }
-        let unfollowed = Some(carried.listed())
-            .filter(|all| !all.is_empty() && !is_step && !follows_queues(case));
+        let unfollowed =
+            Some(carried.listed()).filter(|all| !all.is_empty() && !is_step && !will_come);
         findings.extend(unfollowed.map(|listed| {
             about(format!("after a failover, queue {name:?} would lack {listed}"))
                 .way_on("set them with `imprint group configure`, or let the link `--follow queues`; a move or a promotion brings them")

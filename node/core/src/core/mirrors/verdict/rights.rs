@@ -20,9 +20,6 @@ use crate::{
 use imprint_proto::v1::BindingResource;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Outlasts the timeouts with which a sync and a look find that the source is gone.
-const SYNC_MAY_TRAIL_MS: u64 = 60_000;
-
 pub(super) fn findings(case: &Case<'_>, here: &Here) -> Vec<Finding> {
     let is_asked = matches!(case.ask, Ask::Status | Ask::Promote(_) | Ask::Failover(_));
     if !is_asked || case.state.has_switched(case.link) {
@@ -95,16 +92,9 @@ fn outdated(case: &Case<'_>, following: &Following, here: &Here) -> Option<Findi
     if !following.spec.users || only_others_fail || matches!(case.ask, Ask::Promote(_)) {
         return None;
     }
-    let age_us = following.synced_us.map(|at| here.now_us.saturating_sub(at));
-    // What has changed since the source was lost is part of the lag.
-    let has_failed_before = seen::age_ms(case).is_some_and(|seen_ms| {
-        let allowed_ms =
-            u128::from(seen_ms) + u128::from(SYNC_MAY_TRAIL_MS) + here.old_after.as_millis();
-        age_us.map_or(!problems.is_empty(), |age| {
-            u128::from(age / 1000) > allowed_ms
-        })
-    });
-    let since = match age_us {
+    let has_stalled =
+        (following.synced_us).map_or(!problems.is_empty(), |at| seen::has_stalled(case, here, at));
+    let since = match following.synced_us.map(|at| here.now_us.saturating_sub(at)) {
         Some(age) if problems.is_empty() && u128::from(age) < here.old_after.as_micros() => {
             return None;
         }
@@ -115,7 +105,7 @@ fn outdated(case: &Case<'_>, following: &Following, here: &Here) -> Option<Findi
     Some(
         about_rights(case, Code::OutdatedRights, Effect::Exposes, text)
             .way_on("repeat its recent revocations and denials here")
-            .when(has_failed_before, |one| one.refuses(Step::Failover)),
+            .when(has_stalled, |one| one.refuses(Step::Failover)),
     )
 }
 

@@ -3,11 +3,12 @@
 use super::{Code, Step, Subject};
 use crate::{
     access::{Resource, Right},
-    failure::Failure,
-    support::link_view::{refusal_of, sentence, stop_of},
+    failure::{Failure, source::refusal_of},
+    support::link_view::{sentence, stop_of},
 };
 use imprint_proto::v1;
 use prost::Message;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The verdicts of as many links as there can be fit into one response.
 const MAX_BYTES: usize = 32 << 10;
@@ -87,13 +88,18 @@ impl Verdict {
         }
     }
 
+    /// A failover is judged by what is kept of the last look, so a finding of each code that stops one comes before the others.
     pub fn to_wire(&self) -> v1::SwitchVerdict {
-        let mut bytes = 0;
-        let findings = self.all.findings.iter().take_while(|one| {
+        let (mut bytes, mut codes) = (0, BTreeSet::new());
+        let all = self.all.findings.iter().enumerate();
+        let (firsts, others): (Vec<_>, Vec<_>) = all.partition(|&(_, one)| {
+            stop_of(one, Step::Failover).is_some() && codes.insert(&one.code)
+        });
+        let fitting = firsts.into_iter().chain(others).take_while(|(_, one)| {
             bytes += one.encoded_len();
             bytes <= MAX_BYTES
         });
-        let findings = Vec::from_iter(findings.cloned());
+        let findings = Vec::from_iter(BTreeMap::from_iter(fitting).into_values().cloned());
         v1::SwitchVerdict {
             omitted: self.all.omitted + (self.all.findings.len() - findings.len()) as u32,
             findings,
@@ -142,6 +148,18 @@ mod tests {
             ),
             ("last", 1001)
         );
+    }
+
+    #[test]
+    fn many_findings_do_not_hide_another_cause_from_a_failover() {
+        let stop = |code| {
+            let text = "é".repeat(500);
+            Finding::new(code, (Subject::Topic, "t"), Effect::Loses, text).refuses(Step::Failover)
+        };
+        let many = (0..1000).map(|_| stop(Code::NotCopied));
+        let wire = of(many.chain([stop(Code::Schemas)])).to_wire();
+        assert!(wire.omitted > 0);
+        assert_eq!(wire.findings.last().unwrap().code, Code::Schemas.name());
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! its report. Each node keeps a copy in memory, since the next leader may be unable to look.
 
 use super::{
-    Ask, Case, Code, Effect, Finding, Here, SOURCE_RULES, SourceFacts, Subject, Verdict,
+    Ask, Case, Code, Effect, Finding, Here, SOURCE_RULES, SourceFacts, Step, Subject, Verdict,
     source::without_mirror, unpromoted,
 };
 use crate::{
@@ -25,6 +25,8 @@ use tokio::time::{Instant, sleep};
 /// A broker that is down must not hold up the link's task.
 const LOG_ENDS_TIMEOUT: Duration = Duration::from_secs(1);
 const COPY_AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// Outlasts the timeouts with which a link's other work and a look find that the source is gone.
+const MAY_TRAIL: Duration = Duration::from_secs(60);
 
 /// A high watermark always trails a log that is written, and one answer can fail. So only what two rounds show counts.
 pub(super) fn lasting(before: Option<&LogEnds>, now: &LogEnds) -> LogEnds {
@@ -49,9 +51,12 @@ fn last_look(case: &Case<'_>) -> v1::SwitchVerdict {
     seen.unwrap_or_default()
 }
 
-/// The age of the last look, if there was one.
-pub(super) fn age_ms(case: &Case<'_>) -> Option<u64> {
-    last_look(case).source_age_ms
+/// Whether periodic work that last succeeded at `done_us` has failed while the source still answered. What has changed since the source
+/// was lost is part of the lag.
+pub(super) fn has_stalled(case: &Case<'_>, here: &Here, done_us: u64) -> bool {
+    let age = Duration::from_micros(here.now_us.saturating_sub(done_us));
+    let seen = last_look(case).source_age_ms.map(Duration::from_millis);
+    seen.is_some_and(|seen| age.saturating_sub(seen) > MAY_TRAIL.saturating_add(here.old_after))
 }
 
 /// Adds the findings of the last look. Returns how many it has omitted, and its age.
@@ -112,12 +117,9 @@ pub(super) fn recall(
             format!("the source was last seen {age} ago, and what it has got since is unknown")
         }
     };
-    findings.push(Finding::new(
-        Code::SourceUnseen,
-        (Subject::Link, case.link),
-        Effect::Unknown,
-        text,
-    ));
+    let link = (Subject::Link, case.link);
+    let unseen = Finding::new(Code::SourceUnseen, link, Effect::Unknown, text);
+    findings.push(unseen.when(age.is_none(), |one| one.refuses(Step::Failover)));
     (seen.omitted, seen.source_age_ms)
 }
 

@@ -77,6 +77,48 @@ fn a_promotion_waits_for_hidden_records_and_refuses_an_unknown_end() {
 }
 
 #[test]
+fn a_failover_stops_for_offsets_that_stalled_before_the_source_was_lost_and_without_a_look() {
+    use crate::{controller::mirrors::LinkRecord, core::mirrors::LinkNotes};
+    use prost::Message;
+    const MINUTE_MS: u64 = 60_000;
+    let mut state = ControllerState::default();
+    let all = std::sync::Arc::make_mut(&mut state.sections.mirrors);
+    all.links.insert("old".to_owned(), LinkRecord::default());
+    let mirror = MirrorRecord {
+        link: "old".to_owned(),
+        ..Default::default()
+    };
+    all.topics.insert("t".to_owned(), mirror);
+    let mirrors = unpromoted(&state, "old");
+    let request = v1::FailOverMirrorsRequest::default();
+    // The group offsets are an hour old.
+    let here = Here {
+        now_us: 60 * MINUTE_MS * 1000,
+        ..Here::default()
+    };
+    let stops = |seen_minutes_ago: Option<u64>| {
+        let look = v1::SwitchVerdict {
+            source_age_ms: seen_minutes_ago.map(|minutes| minutes * MINUTE_MS),
+            ..Default::default()
+        };
+        let notes = LinkNotes {
+            seen: look.encode_to_vec().into(),
+            ..Default::default()
+        };
+        let mut report = MirrorReport::default();
+        report.links.insert("old".to_owned(), notes);
+        let case = Case::new(Ask::Failover(&request), &state, ("old", &mirrors), &report);
+        let mut findings = offsets::not_stored(&case, &here);
+        seen::recall(&case, &here, &mut findings);
+        let stops = findings.into_iter().flat_map(|one| one.0.stops);
+        Vec::from_iter(stops.map(|stop| stop.flag))
+    };
+    assert!(stops(Some(60)).is_empty());
+    assert_eq!(stops(Some(5)), ["--ignore offsets-unknown"]);
+    assert_eq!(stops(None), ["--ignore source-unseen"]);
+}
+
+#[test]
 fn the_status_names_only_what_stays_hidden_or_unknown_for_two_rounds() {
     let is_named = |before: Option<Option<u64>>, now| {
         let before = before.map(|end| log_ends(&[Some(100), end]));

@@ -59,7 +59,8 @@ impl Election {
         logs: &BTreeMap<NodeId, Log>,
     ) -> BTreeSet<NodeId> {
         let counted = others.iter().filter(|node| !self.waived.contains(node));
-        let ends = Vec::from_iter(counted.map(|node| (*node, logs.get(node).map(|log| log.end))));
+        let ends =
+            Vec::from_iter(counted.map(|node| (*node, logs.get(node).and_then(|log| log.end))));
         let ending_at =
             |end| BTreeSet::from_iter(ends.iter().filter(|it| it.1 == end).map(|it| it.0));
         let longest = ends.iter().filter_map(|it| it.1).fold(own_end, LogPos::max);
@@ -83,9 +84,11 @@ impl Election {
 /// A voter's answer.
 #[derive(Debug, Clone, Copy)]
 struct Log {
-    end: LogPos,
+    /// An earlier release does not say.
+    end: Option<LogPos>,
     is_suspect: bool,
-    leads: bool,
+    /// It leads. This replica's own also counts a leader that it follows.
+    has_leader: bool,
 }
 
 impl Groups {
@@ -131,20 +134,24 @@ impl Groups {
         let mut unproven = Vec::new();
         for (group, cause) in suspects {
             let mut logs = answers.remove(&group.id).unwrap_or_default();
+            let own_end = group.journal.last().unwrap_or_default();
             let own = Log {
-                end: group.journal.last().unwrap_or_default(),
+                end: Some(own_end),
                 is_suspect: true,
-                leads: group.is_leader(),
+                has_leader: group.is_leader()
+                    || group.vote_if_leader_healthy(group.replica).is_some(),
             };
             logs.insert(self.node_id, own);
             let had_vote = !group.is_ineligible(IneligibleReason::MayHaveLostEntries);
-            let Some(floor) = group.update_floor(own.end, &questions[&group.id], &logs) else {
+            let Some(floor) = group.update_floor(own_end, &questions[&group.id], &logs) else {
                 continue;
             };
             let is_intact = |log: &Log| !log.is_suspect;
-            let yields =
-                cause == Cause::Reset && logs.values().any(|it| is_intact(it) && it.end >= floor);
-            group.let_vote(own.end >= floor && !yields);
+            let yields = cause == Cause::Reset
+                && logs
+                    .values()
+                    .any(|it| is_intact(it) && it.end >= Some(floor));
+            group.let_vote(own_end >= floor && !yields);
             if had_vote {
                 continue;
             }
@@ -157,20 +164,24 @@ impl Groups {
         self.keep_in_doubt(unproven).await;
     }
 
-    /// The answers by Raft group and node. An earlier release does not say where its log ends.
+    /// The answers by Raft group and node, except those of closed replicas.
     async fn ask_for_logs(
         &self,
         questions: &BTreeMap<u64, Vec<NodeId>>,
     ) -> BTreeMap<u64, BTreeMap<NodeId, Log>> {
         let mut logs = BTreeMap::<_, BTreeMap<_, _>>::new();
         for (node, groups, reply) in ask_group_states(&self.peers, questions).await {
-            let answers = groups.into_iter().zip(reply.log_ends).zip(reply.suspect);
-            for ((group, end), is_suspect) in answers {
-                let Some((term, index)) = end else { continue };
+            let mut ends = reply.log_ends.into_iter();
+            let answers = groups.into_iter().zip(reply.open).zip(reply.suspect);
+            for ((group, is_open), is_suspect) in answers {
+                let end = ends.next().flatten();
+                if end.is_none() && !is_open {
+                    continue;
+                }
                 let log = Log {
-                    end: LogPos { term, index },
+                    end: end.map(|(term, index)| LogPos { term, index }),
                     is_suspect,
-                    leads: reply.led.contains(&group),
+                    has_leader: reply.led.contains(&group),
                 };
                 logs.entry(group).or_default().insert(node, log);
             }
@@ -229,7 +240,7 @@ impl Group {
 
         let mut election = self.election.lock();
         let awaited_before = std::mem::take(&mut election.awaited);
-        if logs.values().any(|log| log.leads) {
+        if logs.values().any(|log| log.has_leader) {
             election.electable_since = None;
             return None;
         }

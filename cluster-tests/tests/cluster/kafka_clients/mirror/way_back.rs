@@ -150,6 +150,10 @@ async fn long_records_and_groups_go_back_to_kafka_exactly_once_as_the_page_says(
     wait_state(&cluster, moved, "mirroring").await;
     wait_state(&cluster, &["rates", "table"], "mirroring").await;
     ok(&cluster, "mirror promote orders* table");
+    ok(
+        &cluster,
+        "mirror update old --exclude orders-new,orders-late",
+    );
     steps(
         &here,
         "write table 5; commit audit rates 7; commit audit table 12",

@@ -327,6 +327,7 @@ fn only_the_listed_files_extend_core() {
         "core/front/describe_node.rs",
         "core/front/keys.rs",
         "core/front/mod.rs",
+        "core/front/moved_keys.rs",
         "core/front/partitions.rs",
         "core/front/rights.rs",
         "core/front/streams.rs",

@@ -211,6 +211,27 @@ async fn a_default_factor_follows_a_single_node_that_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_founder_that_forms_a_second_cluster_on_an_empty_volume_serves_nothing() {
+    let mut cluster = start(1, 1).await;
+    cluster.add_node(2, 1);
+    cluster.kill(1);
+    std::fs::remove_dir_all(&cluster.node(1).data_dir).expect("a stopped node's directory");
+    cluster.start_node(1);
+    let ask = |line: &str| {
+        let args = Vec::from_iter(line.split(' ').chain(["--timeout", "2"]));
+        String::from_utf8_lossy(&cluster.imprint_at(1, &args).stderr).into_owned()
+    };
+    let cause = "node 2 of another cluster expects a member";
+    eventually!("it names the cause", ask("topic list"), |said| said
+        .contains(cause))
+    .await;
+    let said = ask(&format!("topic create {TOPIC}"));
+    assert!(said.contains(cause), "{said}");
+    let ready = cluster.imprint_at(1, &["cluster", "wait-ready", "--local", "--timeout", "1"]);
+    assert!(!ready.status.success());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_node_grows_to_three_with_a_kill_during_the_move() {
     let mut cluster = start(1, 2).await;
     let load = Load::start_paced(&cluster, TOPIC, 2, PACE);

@@ -195,10 +195,30 @@ impl LocalNode {
 
     pub(super) fn check_formed(&self) -> Result<(), Failure> {
         if self.cluster.cluster_id().is_some() {
-            return Ok(());
+            return self.check_not_stray();
         }
         let waiting = self.cluster.waiting_for();
         let message = format!("the cluster isn't formed yet: {waiting}");
+        Err(Failure::new(Reason::NotReady, message))
+    }
+
+    /// Keeps another cluster's clients from writing to one that was formed by mistake. A cluster with topics goes on, since
+    /// whoever reaches the peer port must not be able to stop it.
+    fn check_not_stray(&self) -> Result<(), Failure> {
+        let is_empty = || {
+            self.controller()
+                .topics
+                .values()
+                .all(|one| one.is_internal())
+        };
+        let Some(seeker) = self.cluster.sought_by().filter(|_| is_empty()) else {
+            return Ok(());
+        };
+        let message = format!(
+            "this node formed an empty cluster of its own, but node {seeker} of another cluster expects a member at its peer address. \
+             To rejoin, start it on its former volume, or on an empty data directory with seeds that name node {seeker}. To keep it \
+             apart, give it another peer address"
+        );
         Err(Failure::new(Reason::NotReady, message))
     }
 

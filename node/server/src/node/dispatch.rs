@@ -31,6 +31,10 @@ impl Dispatcher for NodeDispatcher {
         Ok((self.hello)())
     }
 
+    fn refused(&self, theirs: &Hello) {
+        self.formation.note_refused(theirs);
+    }
+
     fn dispatch(&self, conn: ConnInfo, method: u32, payload: Bytes, reply: Replier) {
         let access = self.formation.access(conn.peer, conn.storage_id);
         if let Err(reason) = allowed(access, method) {

@@ -603,6 +603,10 @@ pub trait ClusterView: Send + Sync {
     fn controller_nodes(&self) -> Vec<NodeId>;
     /// What formation waits for, as a sentence.
     fn waiting_for(&self) -> String;
+    /// A node of another cluster that keeps dialling this one, which founded its cluster alone.
+    fn sought_by(&self) -> Option<NodeId> {
+        None
+    }
     /// Whether a member is running, and refuses this node as an older copy. [`ClusterView::waiting_for`] then says so.
     fn has_newer_data(&self, _node: NodeId) -> bool {
         false

@@ -20,6 +20,7 @@
 //! | no record; a seed's record awaits a volume for this node: it was added or replaced | registers the volume with the controller, then adopts the record |
 //! | the volume was retired, or most seeds reject the running node for some seconds | exits: it was replaced |
 //! | own record; members answer with empty volumes, older copies or another cluster | stays up and reports it: see `losses` |
+//! | own record, founded alone; a node of another cluster dials this one | serves nothing while it has no topics: see `stray` |
 //! | no record; most seeds reject this node for some seconds | fails with their reason: they know another volume |
 //! | no record; a seed's record does not name this node | fails after some seconds: not a member |
 //! | a seed has another seed list, or two seeds have one node id | waits and reports the conflict |
@@ -35,6 +36,7 @@ mod members;
 mod moves;
 mod processes;
 mod record;
+mod stray;
 mod volumes;
 
 use crate::support::fan_out::join_all;
@@ -144,6 +146,7 @@ pub struct Formation {
     waiting_for: Mutex<String>,
     processes: Processes,
     losses: Losses,
+    seeker: stray::Seeker,
 }
 
 impl std::fmt::Debug for Formation {
@@ -176,6 +179,7 @@ impl Formation {
             waiting_for: Mutex::new("the seeds have not been contacted yet".to_string()),
             processes: Processes::default(),
             losses: Losses::default(),
+            seeker: stray::Seeker::default(),
             parts,
         }))
     }

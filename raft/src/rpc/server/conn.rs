@@ -172,7 +172,9 @@ impl<'a> Handshake<'a> {
         let (theirs, urgent) = (request.hello, request.urgent);
         let own = self.server.peers.own_hello();
         let accepted = hello::check_certified(self.certified, &theirs)
-            .and_then(|()| hello::check(&own, &theirs))
+            .and_then(|()| {
+                hello::check(&own, &theirs).inspect_err(|_| self.server.dispatcher.refused(&theirs))
+            })
             .and_then(|()| self.server.dispatcher.hello(&theirs));
         match accepted {
             Ok(own) => {

@@ -53,6 +53,9 @@ pub trait Dispatcher: Send + Sync + 'static {
     /// hello.
     fn hello(&self, theirs: &Hello) -> Result<Hello, Refusal>;
 
+    /// Hears of a peer that [`super::hello::check`] has refused. Its certificate, if any, is that of the node that it names.
+    fn refused(&self, _theirs: &Hello) {}
+
     /// Takes a request. Called in arrival order per connection, on the task that reads it: it must not block. Replies may
     /// be given in any order, from anywhere.
     fn dispatch(&self, conn: ConnInfo, method: u32, payload: Bytes, reply: Replier);

@@ -52,6 +52,10 @@ impl ClusterView for Formed {
         followed.map_err(|error| error.to_string())
     }
 
+    fn sought_by(&self) -> Option<NodeId> {
+        self.formation.sought_by()
+    }
+
     fn waiting_for(&self) -> String {
         self.formation.waiting_for()
     }

@@ -114,6 +114,8 @@ impl Ack {
 #[derive(Default)]
 struct Message {
     deliveries: Vec<Delivery>,
+    /// Those from before it may have been kept and retried.
+    earlier_deliveries: Vec<Delivery>,
     acks: Vec<AckId>,
     dead_letters: Vec<DeadLetter>,
     /// The start offset has passed it, and no trim or compaction can be the reason.
@@ -167,6 +169,18 @@ impl Deliveries {
     pub fn reset(&mut self) {
         self.messages.clear();
         self.acks.clear();
+    }
+
+    /// The kept messages are about to be retried. Any without a confirmed verdict may be one: it is unfinished again, and counts
+    /// its deliveries from 1.
+    pub fn retrying(&mut self) {
+        let mut open = Vec::from_iter(self.messages.keys().copied());
+        open.retain(|offset| self.verdict(*offset).is_none());
+        for offset in open {
+            let message = self.message(offset);
+            message.earlier_deliveries.append(&mut message.deliveries);
+            message.is_finished = false;
+        }
     }
 
     fn is_timed(&self, delivery: &Delivery) -> bool {
@@ -285,7 +299,8 @@ impl Deliveries {
         for &offset in offsets {
             let message = self.message(offset);
             message.acks.push(id);
-            if !message.deliveries.iter().any(|one| one.member == member) {
+            let mut deliveries = message.deliveries.iter().chain(&message.earlier_deliveries);
+            if !deliveries.any(|one| one.member == member) {
                 foreign.get_or_insert(offset);
             }
         }

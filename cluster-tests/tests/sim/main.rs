@@ -125,6 +125,13 @@ fn an_ordered_queue_is_reset_and_has_one_history() {
 }
 
 #[test]
+fn an_ordered_queue_keeps_messages_and_finishes_them_after_a_retry() {
+    let history = repeatable_history(&["--seed", "2", "--queues", "--order"]);
+    assert!(history.contains(" kept messages are retried"), "{history}");
+    assert_counted(&history, &[" accepted", " exhausted"]);
+}
+
+#[test]
 fn a_seed_with_cut_links_serves_its_probes_and_has_one_history() {
     let history = repeatable_history(&["--seed", "1", "--lasting", "--cuts"]);
     assert!(history.contains("cut [(n"), "{history}");

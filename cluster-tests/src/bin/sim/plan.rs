@@ -341,7 +341,7 @@ impl Plan {
     }
 
     /// A queue's workers take the place of all readers and consumer groups, and more faults hit its leaders.
-    /// `waits` chooses its backoff and delay.
+    /// `waits` chooses its backoff and delay, and whether it keeps messages.
     pub fn add_queue(&mut self, rng: &Rng, waits: &Rng) {
         const BACKOFFS: [&[u32]; 4] = [&[], &[], &[1200], &[100, 2000]];
         let settings = Settings {
@@ -353,7 +353,13 @@ impl Plan {
             backoff: waits.pick(&BACKOFFS),
             delay: waits.pick(&[0, 0, 400, 2000]),
             parks: waits.one_in(3),
+            keeps: false,
             order: None,
+        };
+        let settings = if waits.one_in(4) {
+            settings.keeping()
+        } else {
+            settings
         };
         self.queue = Some(settings);
         let mut kept = vec![

@@ -457,9 +457,11 @@ impl Scenario {
 
     fn audit_queue(&mut self) {
         let audit = self.world.spawn_client(queue::audit(self.actor()));
+        // Kept messages make a second backlog.
+        let backlogs = 1 + Millis::from(self.shared.model.borrow().queue.keeps());
         self.join(
             QueueProgress,
-            now() + PATIENCE,
+            now() + backlogs * PATIENCE,
             &[audit],
             "the queue keeps a backlog",
         );

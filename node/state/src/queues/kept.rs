@@ -37,7 +37,7 @@ envelope! {
         resting: KeptSet,
         /// These were retried, and wait for their portion.
         retried: KeptSet,
-        /// By offset, the keys of an ordered queue's messages that are in their last delivery.
+        /// By offset, the keys of an ordered queue's messages that are in a delivery that may be their last.
         last_keys: BTreeMap<u64, u64>,
     }
 }
@@ -162,7 +162,7 @@ impl Queue {
     }
 
     /// Keeps a span that has had its last delivery. Returns false if it needs another: because nothing more can be kept, or because
-    /// its keys are unknown, as after the limit was lowered.
+    /// its keys are unknown, as after an upgrade.
     pub(super) fn keep(&mut self, at: usize, has_space: bool) -> bool {
         let offsets = self.offsets_at(at);
         let keys = self.kept.last_keys.range(offsets.clone());
@@ -207,7 +207,7 @@ impl Queue {
         count
     }
 
-    /// Only a claim knows keys, so it leaves those of last deliveries here.
+    /// Only a claim knows keys, so it leaves those of possibly last deliveries here.
     pub(super) fn note_last_keys(&mut self, claim: &Claim, offsets: Range<u64>) {
         for offset in offsets {
             let found = claim.keys.binary_search_by_key(&offset, |(at, _)| *at);

@@ -408,9 +408,10 @@ impl Queue {
                 (span.phase, span.holder) = (Phase::Held, claim.holder);
                 span.expires_us = now_us.saturating_add(rules.lock_us);
                 acquired.push(((offsets.start, offsets.end), span.deliveries));
+                // Any redelivery may be the last: the limit may be lowered meanwhile, or be unconfirmed in these rules.
                 if self.is_ordered
                     && rules.keeps_exhausted
-                    && span.deliveries >= rules.delivery_limit
+                    && span.deliveries >= rules.delivery_limit.min(2)
                 {
                     self.note_last_keys(claim, offsets);
                 }

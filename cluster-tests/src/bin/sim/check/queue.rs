@@ -37,7 +37,20 @@ pub struct Settings {
     pub delay: Millis,
     /// One message is released for longer than the run, and must hold up no other, except those of its key in an ordered queue.
     pub parks: bool,
+    /// It has no dead-letter topic, and workers reject nothing. The audit retries what it has kept.
+    pub keeps: bool,
     pub order: Option<order::Order>,
+}
+
+impl Settings {
+    pub fn keeping(self) -> Self {
+        Self {
+            keeps: true,
+            dead_letters_after: None,
+            parks: false,
+            ..self
+        }
+    }
 }
 
 /// A message's key and payload.
@@ -68,6 +81,8 @@ pub struct Queue {
     coordinator: Option<(u64, bool)>,
     /// Workers are to ask for nothing, so that the queue can be reset.
     pub is_paused: bool,
+    /// Its kept messages were retried, and workers now accept everything.
+    pub was_retried: bool,
     /// Calls that began earlier are not judged.
     known_since: Millis,
 }
@@ -132,6 +147,19 @@ impl Queue {
     pub fn has_backoff(&self) -> bool {
         self.settings
             .is_some_and(|settings| !settings.backoff.is_empty())
+    }
+
+    pub fn keeps(&self) -> bool {
+        self.settings.is_some_and(|settings| settings.keeps)
+    }
+
+    /// Call it before the kept messages are retried, while there is no backlog. The start offsets then fall.
+    pub fn retrying(&mut self) {
+        self.was_retried = true;
+        for source in self.sources.values_mut() {
+            source.deliveries.retrying();
+            (source.start, source.hidden_until) = (source.reset_to, Millis::MAX);
+        }
     }
 
     /// The pause with which to release this message, if it is the one to park.
@@ -317,6 +345,11 @@ impl Model {
         let log = self.log_named(&described.topic, described.partition);
         let partition = log.partition.clone();
         let blocked = self.behind_parked(&partition, described.start_offset());
+        // A kept message has ended in another way since, and is dropped only by a trim.
+        let (exhausted, dropped) = match self.queue.keeps() {
+            true => (0, described.dropped),
+            false => (described.exhausted, 0),
+        };
         let (log, source) = (&self.logs[&partition.id], self.queue.source(&partition));
         // Those after a parked message.
         let is_finished = |offset: &u64| log.must_keep(*offset) && !blocked.contains(offset);
@@ -325,7 +358,8 @@ impl Model {
         }
         let counted = described.accepted
             + described.rejected
-            + described.exhausted
+            + exhausted
+            + dropped
             + described.trimmed
             + described.waiting
             + blocked.len() as u64;
@@ -335,14 +369,15 @@ impl Model {
             .map_or(0, |start| log.end() - start);
         require!(
             QueueTrims,
-            described.trimmed <= log.trim_requested && (least..=log.end()).contains(&counted),
+            described.trimmed + dropped <= log.trim_requested
+                && (least..=log.end()).contains(&counted),
             "{partition}: at least {least} messages are to be counted, and at most {} as trimmed: {described:?}",
             log.trim_requested
         );
         let totals = Totals {
             accepted: described.accepted,
             rejected: described.rejected,
-            exhausted: described.exhausted,
+            exhausted,
         };
         check(
             &partition,
@@ -352,7 +387,7 @@ impl Model {
             "audit: the queue of {partition} has {} accepted, {} rejected, {} exhausted, {} trimmed, {} parked, {} blocked, {} redeliveries",
             totals.accepted,
             totals.rejected,
-            totals.exhausted,
+            described.exhausted,
             described.trimmed,
             described.waiting,
             blocked.len(),

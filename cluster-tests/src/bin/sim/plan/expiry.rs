@@ -113,6 +113,7 @@ impl ExpiryPlan {
             backoff: &[],
             delay: 0,
             parks: false,
+            keeps: false,
             order: None,
         };
         self.plan.queue = Some(settings);

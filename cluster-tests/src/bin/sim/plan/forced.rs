@@ -193,6 +193,7 @@ pub(crate) fn isolated_queue() -> Plan {
         backoff: &[],
         delay: 0,
         parks: false,
+        keeps: false,
         order: None,
     };
     let worker = |kind| Role::Worker(kind, settings);

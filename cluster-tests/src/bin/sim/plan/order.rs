@@ -25,6 +25,7 @@ fn settings(keys: Keys, resets: u32) -> Settings {
         backoff: &[],
         delay: 0,
         parks: false,
+        keeps: false,
         order: Some(Order { keys, resets }),
     }
 }
@@ -55,7 +56,10 @@ impl Plan {
             (false, true) => Some(Role::KafkaProducer),
             (false, false) => None,
         });
-        plan.roles.extend(rng.one_in(3).then_some(Role::Trimmer));
+        // A trim retries an ordered queue's kept messages, and the model cannot tell when.
+        let keeps = seed % 4 == 2;
+        plan.roles
+            .extend((rng.one_in(3) && !keeps).then_some(Role::Trimmer));
         if !rng.one_in(6) {
             plan.depose_leader_of(QUEUE_STATE, rng);
             for _ in 0..rng.within(1..4) {
@@ -80,6 +84,7 @@ impl Plan {
             parks: rng.one_in(2) && !is_hot && !compacts,
             ..usual
         };
+        let settings = if keeps { settings.keeping() } else { settings };
         let fifth = if has_kafka { Kafka } else { Carrier };
         plan.with_workers(settings, &[Library, Manual, Carrier, Kafka, fifth])
     }

@@ -11,7 +11,7 @@ use imprint_cluster_tests::deliveries::{Action, Delivery};
 use imprint_proto::batch::{StampedBatch, split_batches};
 
 use super::{Actor, admin, sleep};
-use crate::check::Invariant::Liveness;
+use crate::check::Invariant::{Liveness, QueueOutcomes};
 use crate::check::Partition;
 use crate::check::queue::{GROUP, KeyValue, Settings};
 use crate::history::{note, violated};
@@ -68,7 +68,8 @@ impl Actor {
     }
 
     pub(super) fn verdict(&self) -> Action {
-        if self.has_ordered_queue() && !self.misbehaves(1) {
+        let was_retried = self.model().queue.was_retried;
+        if was_retried || self.has_ordered_queue() && !self.misbehaves(1) {
             return Action::Accept;
         }
         match self.rng.within(0..10) {
@@ -76,6 +77,7 @@ impl Actor {
             // Waiting messages would keep a small window full for longer than the audit waits.
             5..9 if self.is_over() && self.model().queue.has_backoff() => Action::Accept,
             5..9 => Action::Release,
+            _ if self.model().queue.keeps() => Action::Release,
             _ => Action::Reject,
         }
     }
@@ -117,7 +119,7 @@ pub async fn set_up(actor: Actor, settings: Settings) {
         lock_ms: Some(settings.lock as u32),
         delivery_limit: Some(settings.delivery_limit),
         max_in_flight: Some(settings.max_in_flight),
-        dead_letter_topic: Some(DEAD_LETTERS.into()),
+        dead_letter_topic: (!settings.keeps).then(|| DEAD_LETTERS.into()),
         dead_letter_copies: Some(true),
         isolation: v1::Isolation::Committed.into(),
         start: Some(v1::queue_settings::Start::Earliest(true)),
@@ -199,6 +201,23 @@ async fn try_audit(actor: &Actor) -> Result<(), Box<dyn Error>> {
     let (done, busy) = describe(actor).await?;
     if done.len() < actor.partitions().len() {
         return Err(format!("{} partitions are done, but not {busy:?}", done.len()).into());
+    }
+    let kept: u64 = done.iter().map(|one| one.kept).sum();
+    let keeps = actor.model().queue.keeps();
+    let was_retried = actor.model().queue.was_retried;
+    // Also if trims have left none, so that the model forgets those.
+    if kept > 0 || keeps && !was_retried {
+        if !keeps {
+            violated!(
+                QueueOutcomes,
+                "a queue with a dead-letter topic keeps {kept} messages"
+            );
+        }
+        actor.model().queue.retrying();
+        actor
+            .call(actor.client.queues().retry(GROUP, None, &[]))
+            .await?;
+        return Err(format!("{kept} kept messages are retried").into());
     }
     read_dead_letters(actor).await?;
     for partition in &done {

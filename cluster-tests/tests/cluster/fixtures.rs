@@ -16,6 +16,8 @@ use imprint_corpus::eventually;
 
 use super::recovered::run;
 
+mod defaults;
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_earlier_data_directory_is_read_back_and_appended_to() {
     let fixtures = fixture::all();
@@ -25,8 +27,6 @@ async fn every_earlier_data_directory_is_read_back_and_appended_to() {
         let expected = Expected::read(&dir);
         assert!(!expected.messages.is_empty(), "{}", dir.display());
         let mut cluster = Cluster::prepare().await;
-        // The fixtures are older than the default of seven days.
-        cluster.set(&[("IMPRINT_GROUPS_FORGET_AFTER", "3650d")]);
         for node in &cluster.nodes {
             copy_dir(&dir.join(format!("node-{}", node.id)), &node.data_dir);
         }
@@ -180,7 +180,7 @@ pub(super) async fn start_one_node(data: Option<&Path>) -> Cluster {
     if let Some(data) = data {
         copy_dir(data, &cluster.node(1).data_dir);
     }
-    cluster.set(&[("IMPRINT_GROUPS_FORGET_AFTER", "3650d"), mirrored::SOURCES]);
+    cluster.set(&[mirrored::SOURCES]);
     cluster.enable_kafka();
     cluster.start_all().await;
     cluster

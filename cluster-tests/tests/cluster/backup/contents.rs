@@ -191,7 +191,8 @@ async fn a_backup_of_release_0_1_4_expires() {
     }
     assert!(!chunks(&shell.path("vault/data/1")).is_empty());
     shell.run(&cluster, "topic delete kept --yes");
-    let new = shell.json(&cluster, "backup vault --keep 1");
+    // The old backup has another cluster's id, as after a forced recovery.
+    let new = shell.json(&cluster, "backup vault --keep 1 --prune-recovered");
     let listed = shell.json(&cluster, "restore vault --list");
     assert_eq!(
         (listed.as_array().unwrap().len(), &listed[0]["backup"]),

@@ -115,7 +115,7 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
         .check(context, "restore single topics with --topic")
         .await?;
     if !plan.resumed && !args.let_expire {
-        expiry::check(&store, &manifest).await?;
+        expiry::check(&store, id, &manifest).await?;
     }
     let mut space = match plan.resumed {
         true => Space::default(),

@@ -181,7 +181,7 @@ pub async fn run(
         )));
     }
     if !plan.resumed && !let_expire {
-        expiry::check(store, &manifest).await?;
+        expiry::check(store, id, &manifest).await?;
     }
 
     let mut space = Space::of(context, &manifest, plan.max_replication).await?;

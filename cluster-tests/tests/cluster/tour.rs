@@ -126,9 +126,11 @@ fn the_context_of_dev_ends_with_it_and_replaces_no_other() {
         imprint context set mine --server localhost:1 >&2
         ! imprint dev --nodes 1 --ephemeral --context mine 2>&1
         imprint dev --nodes 1 --ephemeral --data data --context tour >&2 &
-        imprint --context tour cluster wait-ready --timeout 30s >&2
+        IMPRINT_CONTEXT=tour imprint cluster wait-ready --timeout 30s >&2
+        imprint context use tour >&2
         kill -KILL %1
         wait
+        imprint --server localhost:1 --timeout 1ms topic list >&2 || echo "other servers: $?"
         imprint --context tour topic list 2>&1 || true
         imprint context list"#);
     assert!(
@@ -136,6 +138,7 @@ fn the_context_of_dev_ends_with_it_and_replaces_no_other() {
         "{stdout}"
     );
     assert!(stdout.contains("no context named \"tour\""), "{stdout}");
+    assert!(stdout.contains("other servers: 4"), "{stdout}");
     assert!(
         stdout.contains("localhost:1") && !stdout.contains("127.0.0.1"),
         "{stdout}"

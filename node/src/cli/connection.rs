@@ -124,7 +124,12 @@ fn merged(global: &GlobalArgs) -> Result<(Profile, Option<String>), CliError> {
     let Some(name) = named.or_else(|| Store::locate().ok()?.current()) else {
         return Ok((given, None));
     };
-    let context = saved(&name)?;
+    let context = match saved(&name) {
+        Err(CliError::NoSuchContext(_)) if !is_named && !given.servers.is_empty() => {
+            return Ok((given, None));
+        }
+        context => context?,
+    };
     Ok(match (covers(&context, &given), is_named) {
         (true, _) => (given.or(context), Some(name)),
         (false, true) => (given.or(context), None),
@@ -135,7 +140,8 @@ fn merged(global: &GlobalArgs) -> Result<(Profile, Option<String>), CliError> {
 /// Waits for the context of `--context`, which `imprint dev` saves only once its nodes are ready. Returns the time that is left.
 pub fn await_context(global: &GlobalArgs, wait: Duration) -> Duration {
     const PAUSE: Duration = Duration::from_millis(50);
-    let Some(name) = &global.connection.context_name else {
+    let flag = global.connection.context_name.clone();
+    let Some(name) = &flag.or_else(|| variable("IMPRINT_CONTEXT")) else {
         return wait;
     };
     let mut left = wait;

@@ -55,6 +55,19 @@ fn record_of(group: &SourceGroup, ends: &EndOffsets) -> SourceGroupRecord {
     record
 }
 
+/// Lowers a queue's positions to its first kept messages, so that a queue that is given them skips none.
+fn rewind_to_kept(record: &mut SourceGroupRecord, group: &SourceGroup, ends: &EndOffsets) {
+    for one in group.offsets.iter().filter(|one| !one.queue.is_empty()) {
+        if let Some((name, _)) = ends.get(&one.topic)
+            && let Some(positions) = record.topics.get_mut(&name.topic_id)
+            && let Some(noted) = positions.get_mut(&one.partition)
+            && let Ok(queue) = envelope::decode_checked::<Queue>(one.queue.clone())
+        {
+            *noted = queue.first_needed().min(*noted);
+        }
+    }
+}
+
 /// Whether a queue that starts at this position would deliver the same jobs as the source's.
 fn is_complete(position: &GroupOffset) -> bool {
     let is_open = |phase| matches!(phase, Phase::Available | Phase::Held | Phase::Waiting);
@@ -105,6 +118,10 @@ impl GroupsRead<'_> {
                     Some(left) => room = left,
                     None => record.topics.values_mut().for_each(BTreeMap::clear),
                 },
+            }
+            // The positions of a moved queue must stay comparable with the source's next ones.
+            if !record.is_moved && !record.may_be_moved {
+                rewind_to_kept(&mut record, group, self.ends);
             }
             (group.problem.is_none() && record != *before).then(|| SourceGroupChange {
                 group: group.name.clone(),

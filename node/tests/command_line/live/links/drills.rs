@@ -51,6 +51,24 @@ fn a_failover_puts_back_the_groups_of_a_drill_also_of_one_after_the_source_was_l
 }
 
 #[test]
+fn a_drilled_queue_gets_its_kept_jobs_back_after_the_source_was_lost() {
+    let sites = linked(&["--queue jobs"]);
+    let Sites { source, here, .. } = &sites;
+    source.ok("group configure jobs --max-deliveries 2");
+    source.ok("group reset jobs a --to 98 -y");
+    let failed = source.run("consume a --queue jobs -e --exec false", "");
+    assert_reports(&failed, 1, "2 message(s) are kept");
+    sites.until_checkpoint();
+    sites.cut_off();
+    here.ok("group retry jobs");
+    assert_eq!(rest(&sites, "a", "--queue jobs"), 2);
+    assert_reports(&here.run(FAILOVER, ""), 1, "would skip 2 offset(s)");
+    here.ok("mirror follow-group jobs --yes");
+    here.ok(FAILOVER);
+    assert_eq!(rest(&sites, "a", "--queue jobs"), 2);
+}
+
+#[test]
 fn a_switch_stops_for_a_group_that_it_does_not_put_back() {
     let sites = linked(&["-g drill", "-g mixed"]);
     let here = &sites.here;

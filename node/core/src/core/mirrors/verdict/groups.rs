@@ -99,18 +99,19 @@ fn not_movable(finding: Finding) -> Finding {
     steps.into_iter().fold(finding, Finding::refuses)
 }
 
-/// An ordered queue is not copied to a cluster that would deliver it in any order.
+/// A queue is not copied to a cluster that would deliver it in any order, or forget its kept messages.
 fn lacks_order(case: &Case<'_>, group: &SourceGroup) -> Option<Finding> {
-    if case.state.versions.is_on(KEY_ORDER) {
-        return None;
-    }
-    let mut ordered = group
-        .offsets
-        .iter()
-        .filter(|one| Queue::needed_feature(&one.queue) == Some(KEY_ORDER));
-    let first = ordered.find(|one| contains_topic(case.mirrors, &one.topic))?;
+    let (first, feature) = group.offsets.iter().find_map(|one| {
+        let feature = Queue::needed_feature(&one.queue)?;
+        (!case.state.versions.is_on(feature) && contains_topic(case.mirrors, &one.topic))
+            .then_some((one, feature))
+    })?;
+    let state = match feature {
+        KEY_ORDER => "key order, which needs logical version 7",
+        _ => "kept messages, which need logical version 9",
+    };
     let text = format!(
-        "queue {:?} would lack its position and its key order, which needs logical version 7",
+        "queue {:?} would lack its position and its {state}",
         group.name
     );
     let finding = Finding::new(Code::KeyOrder, subject_of(group), Effect::Repeats, text);

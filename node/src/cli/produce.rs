@@ -16,7 +16,7 @@ use imprint_client::{
     TransactionOptions, UserHeader,
 };
 use imprint_node_state::{
-    controller::settings::TopicSettings,
+    controller::settings::{Settings, TopicSettings},
     schema_codecs::Part,
     support::{text_file, units::format_size},
 };
@@ -161,8 +161,10 @@ async fn check_recent_keys(
     let (remedy, supersedes) = match Partitioner::named(&recent) {
         None => ("--partition".to_owned(), args.tombstones),
         Some(_) => {
-            let settings = admin.get_topic(topic).await?.settings.into_iter().collect();
-            let is_compacted = TopicSettings::of(&settings).is_compacted();
+            let settings = Settings::from_iter(admin.get_topic(topic).await?.settings);
+            // A user who may not see the settings gets only this one.
+            let is_unknown = settings.keys().all(|name| name == "max_batch_bytes");
+            let is_compacted = is_unknown || TopicSettings::of(&settings).is_compacted();
             (
                 format!("--partitioner {recent}"),
                 args.tombstones || is_compacted,

@@ -135,7 +135,7 @@ impl Queues {
     }
 
     /// As [`Queues::reset`], but counts from each partition's oldest unfinished message. A partition that the queue has not read is
-    /// refused.
+    /// refused, and so is one with kept messages.
     ///
     /// # Errors
     /// As [`Queues::reset`]. After [`Outcome::Unknown`], describe the queue before you shift again. A server before 0.1.9 refuses
@@ -302,6 +302,8 @@ impl Queues {
         };
         let is_to_wait = request.settings.as_ref().is_some_and(waits);
         let order = request.settings.as_ref().map(v1::QueueSettings::order);
+        let is_to_keep =
+            (request.settings.as_ref()).is_some_and(|it| it.drop_exhausted == Some(false));
         let settings: v1::QueueSettings = self.client.ask(request).await?;
         // An older server ignores the fields that it does not know.
         let ignored = if is_to_wait && settings.delay_ms.is_none() && settings.backoff.is_none() {
@@ -310,6 +312,8 @@ impl Queues {
             && settings.order() == v1::QueueOrder::Unspecified
         {
             "key order needs logical version 7"
+        } else if is_to_keep && settings.drop_exhausted != Some(false) {
+            "keeping exhausted messages needs logical version 9"
         } else {
             return Ok(settings);
         };

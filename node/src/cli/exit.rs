@@ -100,14 +100,10 @@ pub enum CliError {
     #[error("{0}")]
     Incomplete(String),
     /// A queue lost messages while `consume --exit-at-end` worked on it.
-    #[error(
-        "{0} message(s) were dropped at the delivery limit; `imprint group configure --on-exhausted keep` keeps such messages"
-    )]
-    Dropped(u64),
-    #[error(
-        "{0} message(s) are kept after too many failed deliveries; `imprint group retry` delivers them again"
-    )]
-    Kept(u64),
+    #[error("{0} message(s) were dropped at the delivery limit; `{1}` keeps such messages")]
+    Dropped(u64, String),
+    #[error("{0} message(s) are kept after too many failed deliveries; `{1}` delivers them again")]
+    Kept(u64, String),
     /// Messages were removed before `consume` got to them.
     #[error("{0}")]
     Trimmed(String),
@@ -182,7 +178,7 @@ impl CliError {
             CliError::NotInTime(_) | CliError::Incomplete(_) | CliError::Unhealthy(_) => {
                 ExitStatus::Unavailable
             }
-            CliError::Dropped(_) | CliError::Kept(_) | CliError::Trimmed(_) => ExitStatus::Failed,
+            CliError::Dropped(..) | CliError::Kept(..) | CliError::Trimmed(_) => ExitStatus::Failed,
             CliError::Fault(_) => ExitStatus::Fault,
             CliError::Refused { reason, .. } => status_of_reason(reason),
             CliError::Several { status, .. } | CliError::Stream { status, .. } => *status,

@@ -13,6 +13,7 @@ use crate::cli::exit::CliError;
 use crate::cli::output::{say, stdout_closed};
 use futures_util::{FutureExt, StreamExt, future::LocalBoxFuture, stream};
 use imprint_client::{Job, Queues, Received, TopicPartition, Verdict, Worker, WorkerOptions, v1};
+use imprint_node_state::support::suggest::suggest;
 use imprint_raft::causes::with_causes;
 use std::collections::BTreeMap;
 use std::convert::identity;
@@ -62,6 +63,7 @@ pub(super) async fn run(
         .await??;
     let mut session = Session {
         args,
+        queue,
         worker,
         stop,
         trimmed: 0,
@@ -101,6 +103,7 @@ impl Stop {
 }
 
 struct Session<'a> {
+    queue: &'a str,
     args: &'a ConsumeArgs,
     worker: Worker,
     stop: Stop,
@@ -161,10 +164,14 @@ impl Session<'_> {
         self.check_trimmed(ends.trimmed)?;
         let [dropped, kept] =
             [ends.dropped, ends.kept].map(|(start, last)| last.saturating_sub(start));
+        let retry = suggest("group retry").arg(self.queue);
+        let keep = suggest("group configure")
+            .arg(self.queue)
+            .flag("--on-exhausted", "keep");
         match dropped {
-            0 if kept > 0 => Err(CliError::Kept(kept)),
+            0 if kept > 0 => Err(CliError::Kept(kept, retry.to_string())),
             0 => Ok(()),
-            count => Err(CliError::Dropped(count)),
+            count => Err(CliError::Dropped(count, keep.to_string())),
         }
     }
 
@@ -325,7 +332,7 @@ impl Session<'_> {
 
 fn trimmed_error(count: u64) -> CliError {
     CliError::Trimmed(format!(
-        "{count} unfinished message(s) of the queue were removed by retention or a trim; `imprint group reset` clears this count, and also forgets which later messages are finished"
+        "{count} unfinished message(s) of the queue were removed by retention or a trim; `imprint group reset QUEUE TOPIC --shift-by 0` clears this count, and also forgets which later messages are finished"
     ))
 }
 

@@ -96,7 +96,13 @@ pub(super) async fn run(context: &Context, args: SeekArgs, kind: Kind) -> Result
                 "Restart the delivery of queue {group} in topic {topic}, and forget its delivery counts?"
             ),
         };
-        context.confirm(&question, args.yes)?;
+        if !args.yes {
+            let plan = call(context, &args, &target, kind, true).await?;
+            let effects = plan.iter().filter_map(effect);
+            let total = effects.reduce(|sum, one| (sum.0 + one.0, sum.1 + one.1));
+            let total = total.map(|total| format!("Messages: {}. ", moved(total)));
+            context.confirm(&(total.unwrap_or_default() + &question), false)?;
+        }
     }
     let results = call(context, &args, &target, kind, args.dry_run).await?;
     let value: Value = results.iter().map(result_value).collect();

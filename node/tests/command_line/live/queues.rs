@@ -178,6 +178,7 @@ fn exhausted_messages_are_kept_until_a_retry_and_a_reset_or_trim_counts_them() {
     let output = live.run("consume t --queue q -e --exec false", "");
     assert_reports(&output, 1, "the message is kept");
     assert_reports(&output, 1, "3 message(s) are kept");
+    assert_reports(&output, 1, "`imprint group retry q` delivers");
     let described = live.ok("group describe q");
     assert!(
         described.contains("`imprint group retry q` delivers"),
@@ -185,6 +186,11 @@ fn exhausted_messages_are_kept_until_a_retry_and_a_reset_or_trim_counts_them() {
     );
     let said = live.ok("group reset q t --to end --dry-run");
     assert!(said.ends_with(" 3 skipped\n"), "{said}");
+    assert_reports(&live.run("group reset q t --to end", ""), 2, "3 skipped");
+    let shifted = live.run("group reset q t --shift-by 0 -y", "");
+    assert_ne!(status(&shifted), 0);
+    assert!(stderr(&shifted).contains("would drop 3 kept"));
+    live.ok("group configure q --on-exhausted keep");
     live.ok("topic trim t --before 1 -y");
     let partition = &live.json("group describe q")["partitions"][0];
     assert_eq!([&partition["dropped"], &partition["kept"]], [1, 2]);

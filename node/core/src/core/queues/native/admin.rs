@@ -73,8 +73,18 @@ impl Queues {
         let before = btree::map(before.map(|one| (one.partition, one)));
         let seek = Seek::new(target, request.by_record_time, request.dry_run, context);
         let places = Vec::from_iter(partitions.iter().map(|found| {
-            let present = before.get(&found.index).map(|one| one.start_offset);
-            self.groups.seek_place(found, present, &seek)
+            let (before, seek) = (before.get(&found.index), &seek);
+            async move {
+                // They lie before the offset from which a shift counts.
+                if let (Target::Shift(_), Some(kept @ 1..)) = (target, before.map(|one| one.kept)) {
+                    let problem = format!(
+                        "that would drop {kept} kept message(s): retry them first, or name a position"
+                    );
+                    return Err(Failure::invalid("shift", problem));
+                }
+                let present = before.map(|one| one.start_offset);
+                self.groups.seek_place(found, present, seek).await
+            }
         }));
         let places = ask_each(places).await;
         let (mut results, mut offsets) = (Vec::new(), Vec::new());

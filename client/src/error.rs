@@ -262,7 +262,7 @@ impl ClientError {
     }
 
     /// How many offsets retention or a trim removed before they were read, if that stopped a consumer or a worker. For tombstones
-    /// that a group may have missed, it is an upper bound. See [`OnTrimmed`](crate::OnTrimmed).
+    /// that expired unread it is 1, although there may be more. See [`OnTrimmed`](crate::OnTrimmed).
     pub fn trimmed(&self) -> Option<u64> {
         self.0.trimmed
     }

@@ -32,7 +32,8 @@ pub struct Fetched {
     /// Offsets skipped just before these records, because they were trimmed.
     pub skipped: u64,
     pub(super) metadata_may_be_stale: bool,
-    pub(crate) expired_tombstones: Option<v1::ExpiredTombstones>,
+    /// For the partition's next reader: see `Assignment::since_us`. `None` if the topic was never compacted.
+    pub(crate) since_us: Option<u64>,
     pub(super) requested_range: Range<u64>,
     /// The last stable offset for a committed read, else the high watermark.
     pub(super) visible_end: u64,

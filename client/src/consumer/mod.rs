@@ -48,7 +48,8 @@ use std::time::Duration;
 /// Maximum concurrent calls when querying many partitions.
 const MAX_CONCURRENT_CALLS: usize = 16;
 
-/// What a consumer does when its next offset is below the log's start offset.
+/// What a consumer does when its next offset is below the log's start offset. If a tombstone has expired unread, every choice
+/// but `Fail` goes on at the next offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum OnTrimmed {
     /// Fails with `OFFSET_OUT_OF_RANGE`. [`ClientError::trimmed`] has the number of removed offsets.
@@ -119,10 +120,19 @@ struct PartitionState {
     partition_id: u64,
     /// The position of the next reply to return to the caller.
     next_position: Position,
+    /// See [`Assignment::since_us`].
+    since_us: Option<u64>,
     end_offset: Option<u64>,
     state: ReadState,
     /// A reply that arrived while the partition was paused. The reader is stopped while one is held.
     paused_reply: Option<Fetched>,
+}
+
+impl PartitionState {
+    fn continue_after(&mut self, fetched: &Fetched) {
+        self.next_position = Position::Offset(fetched.next_offset);
+        self.since_us = fetched.since_us.or(self.since_us);
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -181,6 +191,7 @@ impl Client {
                 partition_id: partition_id
                     .ok_or_else(|| consumer.unknown_partition_error(partition))?,
                 next_position: *options.from_each.get(&partition).unwrap_or(&options.from),
+                since_us: None,
                 end_offset: options.until.get(&partition).copied(),
                 state: ReadState::Reading,
                 paused_reply: None,
@@ -251,7 +262,7 @@ impl Consumer {
     /// later, by [`Consumer::next`].
     pub fn seek(&mut self, partition: u32, to: Position) -> Result<(), ConsumeError> {
         let part = self.partition_mut(partition)?;
-        (part.next_position, part.paused_reply) = (to, None);
+        (part.next_position, part.since_us, part.paused_reply) = (to, None, None);
         if part.state == ReadState::Paused {
             let partition = self.topic_partition(partition);
             self.readers.stop(&partition);
@@ -330,7 +341,7 @@ impl Consumer {
                 }
                 ReaderEvent::Reply(reply, _) => {
                     match &reply {
-                        Ok(fetched) => part.next_position = Position::Offset(fetched.next_offset),
+                        Ok(fetched) => part.continue_after(fetched),
                         Err(error) if !error.is_transient() => part.state = ReadState::Ended,
                         Err(_) => {}
                     }
@@ -347,6 +358,7 @@ impl Consumer {
                 added.insert(PartitionState {
                     partition_id,
                     next_position: Position::First,
+                    since_us: None,
                     end_offset: None,
                     state: ReadState::Reading,
                     paused_reply: None,
@@ -363,7 +375,7 @@ impl Consumer {
             if part.state == ReadState::Reading
                 && let Some(held) = part.paused_reply.take()
             {
-                part.next_position = Position::Offset(held.next_offset);
+                part.continue_after(&held);
                 self.start_reader(partition);
                 return Some(held);
             }
@@ -382,6 +394,7 @@ impl Consumer {
             partition_id: part.partition_id,
             position: part.next_position,
             end_offset: part.end_offset,
+            since_us: part.since_us,
             on_trimmed: self.on_trimmed,
         });
     }

@@ -37,6 +37,9 @@ pub(crate) struct Assignment {
     /// The exclusive end offset; `None` reads indefinitely.
     pub end_offset: Option<u64>,
     pub on_trimmed: OnTrimmed,
+    /// When reading began, in server time. A compaction pass that ended later may have removed a value that was read, so its
+    /// tombstones must be read too. `None`: it begins now.
+    pub since_us: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -224,6 +227,7 @@ impl Reader {
         // Derive the next offset from the verified batches instead of trusting the reply's field.
         let next_offset = batches.last().map_or(from, StampedBatch::next_offset);
         self.check_continuity(batches.first()).await?;
+        let since_us = self.check_tombstones(from, reply.compaction)?;
         let is_relative = matches!(
             self.assignment.position,
             Position::Last(_) | Position::Timestamp(_)
@@ -254,12 +258,43 @@ impl Reader {
             served_by: served_by.node_id,
             staleness: Duration::from_millis(reply.staleness_ms),
             metadata_may_be_stale: reply.metadata_may_be_stale,
-            expired_tombstones: reply.expired_tombstones,
+            since_us,
             epochs: reply.epochs,
             skipped: 0,
             requested_range: from..self.assignment.end_offset.unwrap_or(u64::MAX),
             batches,
         })
+    }
+
+    /// Applies `on_trimmed` if a tombstone at or after `from` has expired, and its key's value may have been read. Returns the
+    /// new [`Assignment::since_us`] in a compacted topic.
+    fn check_tombstones(
+        &mut self,
+        from: u64,
+        compaction: Option<v1::CompactionProgress>,
+    ) -> Result<Option<u64>, ClientError> {
+        let Some(compaction) = compaction else {
+            return Ok(None);
+        };
+        // Nothing comes before offset 0.
+        let since_us = self.assignment.since_us.filter(|_| from > 0);
+        let mut since_us = since_us.unwrap_or(compaction.last_pass_us);
+        if let Some(missed) = compaction
+            .expired_tombstone
+            .filter(|it| it.pass_us > since_us)
+        {
+            if self.assignment.on_trimmed == OnTrimmed::Fail {
+                let message = format!(
+                    "the tombstone at offset {} of {} expired unread, so this reader may miss that keys were deleted; to be \
+                     sure, rebuild its state from the topic's start",
+                    missed.offset, self.assignment.partition
+                );
+                return Err(ClientError::removed(1, message));
+            }
+            since_us = missed.pass_us;
+        }
+        self.assignment.since_us = Some(since_us);
+        Ok(Some(since_us))
     }
 
     /// Fails if the log was restored to before the position. `next` is the first batch of the reply.
@@ -347,7 +382,7 @@ impl Reader {
             served_by: 0,
             staleness: Duration::ZERO,
             metadata_may_be_stale: false,
-            expired_tombstones: None,
+            since_us: None,
             epochs: Vec::new(),
             skipped: next_offset.min(until) - from,
             requested_range: next_offset..until,

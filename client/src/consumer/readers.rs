@@ -112,6 +112,7 @@ pub(crate) fn unbounded_assignment(
     (topic_id, partition_id): (u64, u64),
     position: Position,
     on_trimmed: OnTrimmed,
+    since_us: Option<u64>,
 ) -> Assignment {
     Assignment {
         partition,
@@ -120,5 +121,6 @@ pub(crate) fn unbounded_assignment(
         position,
         end_offset: None,
         on_trimmed,
+        since_us,
     }
 }

@@ -182,12 +182,19 @@ impl Groups {
         group: &str,
         partitions: &[TopicPartition],
     ) -> Result<Vec<v1::CommittedOffset>, ClientError> {
+        Ok(self.fetch(group, partitions).await?.offsets)
+    }
+
+    pub(super) async fn fetch(
+        &self,
+        group: &str,
+        partitions: &[TopicPartition],
+    ) -> Result<v1::FetchOffsetsResponse, ClientError> {
         let request = v1::FetchOffsetsRequest {
             group: group.to_owned(),
             partitions: partitions.iter().map(v1::TopicPartition::from).collect(),
         };
-        let reply = self.client.ask_with(request, self.policy()).await?;
-        Ok(reply.offsets)
+        self.client.ask_with(request, self.policy()).await
     }
 
     /// Commits offsets without joining the group, for programs that assign partitions themselves. Leave the request's

@@ -4,6 +4,7 @@
 //! assignment with the partitions held again.
 
 use super::GroupConsumer;
+use super::commits::since_of;
 use super::delivery_count::CommitMetadata;
 use super::error::GroupError;
 use super::events::Revoked;
@@ -175,15 +176,20 @@ impl GroupConsumer {
         if new.is_empty() {
             return Ok(());
         }
-        let committed = self.groups.committed(&self.group, &new).await?;
+        let stored = self.groups.fetch(&self.group, &new).await?;
         let committed = BTreeMap::from_iter(
-            (committed.iter()).map(|one| (TopicPartition::new(&one.topic, one.partition), one)),
+            (stored.offsets.iter())
+                .map(|one| (TopicPartition::new(&one.topic, one.partition), one)),
         );
-        let unread = new.iter().filter(|one| !committed.contains_key(*one));
-        let (unread, resolver) = (Vec::from_iter(unread.cloned()), &self.start_resolver);
-        let mut starts = resolver.resolve_all(&self.group, unread.clone()).await?;
-        let missed = Box::pin(resolver.added_and_trimmed(&self.group, &unread)).await?;
-        starts.extend(missed.into_iter().map(|one| (one, Start::Resolved(0))));
+        let from_zero = Start::Unresolved(Position::Offset(0));
+        let mut starts = BTreeMap::from_iter(
+            (stored.added.iter())
+                .map(|one| (TopicPartition::new(&one.topic, one.partition), from_zero)),
+        );
+        let is_open =
+            |one: &&TopicPartition| !committed.contains_key(*one) && !starts.contains_key(*one);
+        let unread = new.iter().filter(is_open).cloned().collect();
+        starts.extend(self.start_resolver.resolve_all(&self.group, unread).await?);
         let ids = self.ids_of(&new, share).await?;
         for (partition, ids) in new.iter().zip(ids) {
             let commit = committed.get(partition);
@@ -204,7 +210,11 @@ impl GroupConsumer {
             let next = found.map(|(next, _)| next).or(start);
             let note = found.map_or(CommitMetadata::default(), |(_, note)| note);
             let mut held = OwnedPartition::new(ids, position, next, note);
-            held.committed_at_us = commit.map(|one| one.committed_at_us);
+            let noted = commit.and_then(|one| since_of(&one.metadata));
+            held.since_us = noted.or(commit.map(|one| one.committed_at_us));
+            if let Some(since_us) = noted {
+                self.commits.set_since(partition, since_us);
+            }
             self.owned.insert(partition.clone(), held);
             self.start_reading(partition);
         }

@@ -4,6 +4,9 @@
 //! it releases a partition or is asked to. Only one commit is in flight at a time, so that commits are not reordered.
 //!
 //! Finished offsets never decrease. After a seek backwards, the committed offset stays until the member passes it again.
+//!
+//! In a compacted topic the metadata also has `since=TIME`: when the group began to read the partition, so that the next owner can
+//! tell whether it has missed a tombstone. A commit without it, such as a seek, counts from its own time.
 
 use super::admin::Groups;
 use super::delivery_count::CommitMetadata;
@@ -28,6 +31,16 @@ struct CommitState {
     finished: OffsetAndMetadata,
     /// The last value that the coordinator accepted.
     committed: Option<OffsetAndMetadata>,
+    /// Goes with every commit, but causes none.
+    since_us: Option<u64>,
+}
+
+const SINCE: &str = "since=";
+
+/// The time that a commit's metadata names.
+pub(super) fn since_of(metadata: &str) -> Option<u64> {
+    let mut words = metadata.split(' ');
+    words.find_map(|word| word.strip_prefix(SINCE)?.parse().ok())
 }
 
 /// A member's finished and committed offsets, by partition.
@@ -91,6 +104,7 @@ impl OffsetCommitter {
         let mark = CommitState {
             finished: now,
             committed: committed.then_some(now),
+            since_us: None,
         };
         self.commit_states.lock().insert(partition.clone(), mark);
     }
@@ -109,6 +123,24 @@ impl OffsetCommitter {
         if let Some(mark) = self.commit_states.lock().get_mut(partition) {
             let next_offset = mark.finished.next_offset;
             mark.finished = self.offset_and_metadata(next_offset, note(next_offset));
+        }
+    }
+
+    pub fn set_since(&self, partition: &TopicPartition, since_us: u64) {
+        if let Some(mark) = self.commit_states.lock().get_mut(partition) {
+            mark.since_us = Some(since_us);
+        }
+    }
+
+    /// The whole metadata of a commit with `note`.
+    pub fn encode_metadata(&self, partition: &TopicPartition, note: CommitMetadata) -> String {
+        let marks = self.commit_states.lock();
+        match (
+            note.encode(),
+            marks.get(partition).and_then(|it| it.since_us),
+        ) {
+            (note, None) => note,
+            (note, Some(since_us)) => format!("{note} {SINCE}{since_us}").trim_start().to_owned(),
         }
     }
 
@@ -166,7 +198,7 @@ impl OffsetCommitter {
             topic: partition.topic.to_string(),
             partition: partition.partition,
             next_offset: point.next_offset,
-            metadata: point.metadata.encode(),
+            metadata: self.encode_metadata(partition, point.metadata),
         });
         let request = v1::CommitOffsetsRequest {
             group: self.group.clone(),

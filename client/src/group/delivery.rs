@@ -9,7 +9,7 @@ use super::owned_partition::{OwnedPartition, ReadState};
 use super::received::{BufferedReply, Received};
 use super::{GroupConsumer, MAX_BATCH_WITH_DEAD_LETTERS};
 use crate::client::Position;
-use crate::consumer::{ConsumeError, OnTrimmed, ReaderEvent, unbounded_assignment};
+use crate::consumer::{ConsumeError, ReaderEvent, unbounded_assignment};
 use crate::partition::TopicPartition;
 use futures_util::FutureExt;
 use std::time::Duration;
@@ -117,14 +117,6 @@ impl GroupConsumer {
                 return Err(GroupError::Read { partition, error });
             }
         };
-        if self.options.on_trimmed == OnTrimmed::Fail
-            && let Err(error) = held.check_tombstones(&partition, &fetched)
-        {
-            held.state = ReadState::BackingOffUntil(Instant::now() + self.options.retry_after);
-            self.stop_reading(&partition);
-            let error = error.into();
-            return Err(GroupError::Read { partition, error });
-        }
         if let Some(ends) = &self.stop_offsets {
             let end = ends.get(&partition).copied().unwrap_or(0);
             fetched.truncate_at(end);
@@ -150,6 +142,10 @@ impl GroupConsumer {
             );
             // Commit the start before delivering, or a successor would resolve it against a longer log and skip messages.
             self.has_uncommitted_start |= self.options.start != Position::First;
+        }
+        if let Some(since_us) = fetched.since_us {
+            held.since_us = Some(since_us);
+            self.commits.set_since(&partition, since_us);
         }
         if fetched.skipped > 0 {
             let next = fetched.next_offset;
@@ -266,6 +262,7 @@ impl GroupConsumer {
             ids,
             from,
             on_trimmed,
+            held.since_us,
         ));
     }
 

@@ -453,6 +453,7 @@ impl GroupConsumer {
     pub fn seek(&mut self, partition: &TopicPartition, next: u64) -> Result<(), GroupError> {
         let held = self.owned_partition_mut(partition)?;
         (held.next_offset, held.delivered_end_offset) = (Some(next), None);
+        held.since_us = None;
         match held.state {
             ReadState::Paused => {}
             ReadState::Reading | ReadState::BackingOffUntil(_) => {

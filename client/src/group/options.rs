@@ -14,8 +14,8 @@ pub struct GroupOptions {
     /// Where to start in a partition without a committed offset. Default: at the first retained message. A partition whose
     /// messages are all newer than the group's oldest commit in its topic is always read from its beginning.
     pub start: Position,
-    /// What to do if the next messages were trimmed before the group read them, or compaction may have removed tombstones among
-    /// them. Default: fail, and keep the committed offset.
+    /// What to do if the next messages were trimmed before the group read them, or a tombstone among them has
+    /// expired. Default: fail, and keep the committed offset.
     /// The other choices count the gap in [`GroupConsumer::skipped`](crate::GroupConsumer::skipped).
     pub on_trimmed: OnTrimmed,
     /// The auto-commit interval, which bounds redelivery after a crash. `None`: manual commits only. Default 1 s.

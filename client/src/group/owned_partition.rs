@@ -2,9 +2,6 @@
 
 use super::delivery_count::{CommitMetadata, DeliveryCounter};
 use crate::client::Position;
-use crate::consumer::Fetched;
-use crate::error::ClientError;
-use crate::partition::TopicPartition;
 use tokio::time::Instant;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,8 +27,8 @@ pub(super) struct OwnedPartition {
     pub delivery_counter: DeliveryCounter,
     /// The handler's error for the message at `next_offset`, used as its dead-letter reason.
     pub failure_reason: Option<String>,
-    /// The server time of the commit that this member took over. `None` if the group has read nothing before that offset.
-    pub committed_at_us: Option<u64>,
+    /// When the group began to read the partition, for the reader's check of tombstones. `None`: it begins with the next reply.
+    pub since_us: Option<u64>,
 }
 
 impl OwnedPartition {
@@ -51,29 +48,7 @@ impl OwnedPartition {
             state: ReadState::Reading,
             delivery_counter: DeliveryCounter::taken_over(next_offset.unwrap_or(0), found),
             failure_reason: None,
-            committed_at_us: None,
-        }
-    }
-
-    /// Fails if tombstones that the group has not read may have expired since its commit. It would keep their keys' old values.
-    pub fn check_tombstones(
-        &mut self,
-        partition: &TopicPartition,
-        fetched: &Fetched,
-    ) -> Result<(), ClientError> {
-        if fetched.requested_range().start <= fetched.start_offset {
-            self.committed_at_us = None;
-        }
-        match self.committed_at_us.zip(fetched.expired_tombstones) {
-            Some((at_us, expired)) if at_us < expired.compacted_at_us => {
-                let count = expired.removed_offsets;
-                let message = format!(
-                    "compaction removed up to {count} unread offset(s) of {partition}, and any tombstones among them have expired, so \
-                     the group may miss that keys were deleted; to be sure, rebuild its state from the topic's start"
-                );
-                Err(ClientError::removed(count, message))
-            }
-            _ => Ok(()),
+            since_us: None,
         }
     }
 

@@ -2,14 +2,13 @@
 //!
 //! | the partition | start |
 //! |---|---|
+//! | was added after the group's first commit in its topic, says the coordinator | offset 0, so that `on_trimmed` applies |
 //! | was added after this member joined | its beginning |
 //! | holds nothing older than the group's commits in its topic | its beginning |
 //! | any other | the configured position |
 //!
-//! The first two rows keep a group that started at the end from skipping what is written to an added partition. The second
+//! The first three rows keep a group that started at the end from skipping what is written to an added partition. The third
 //! compares times because a missing commit alone proves nothing: members that start together commit one after the other.
-//!
-//! If an added partition has lost its first messages, its beginning is offset 0, so that `on_trimmed` applies.
 //!
 //! The new owner resolves the start and commits it before it delivers anything. Its successor would otherwise count from
 //! the end of a longer log.
@@ -31,7 +30,7 @@ const MAX_CONCURRENT_CALLS: usize = 16;
 pub(super) enum Start {
     /// An offset confirmed by the partition's leader.
     Resolved(u64),
-    /// The lookup failed or timed out, so the partition's reader resolves this position.
+    /// The partition's reader resolves this position, as when the lookup has failed or timed out.
     Unresolved(Position),
 }
 
@@ -87,49 +86,6 @@ impl StartResolver {
             (partition, start)
         });
         Ok(found.buffer_unordered(MAX_CONCURRENT_CALLS).collect().await)
-    }
-
-    /// Those of these partitions without a commit that were added after the group's commits, and have lost messages since.
-    ///
-    /// Partitions that are created together have consecutive ids, so a jump proves an addition. Without that proof, a partition
-    /// may have been emptied before the group began, and only lack a commit since a member ended early.
-    pub async fn added_and_trimmed(
-        &self,
-        group: &str,
-        uncommitted: &[TopicPartition],
-    ) -> Result<Vec<TopicPartition>, ClientError> {
-        let later = || uncommitted.iter().filter(|one| one.partition > 0);
-        let mut missed = Vec::new();
-        for topic in BTreeSet::from_iter(later().map(|one| &*one.topic)) {
-            let ids = self.client.topic_ids(topic, 0).await?.partitions;
-            let first_id = |index: u32| ids.get(&index).map(|id| id.wrapping_sub(index.into()));
-            let own = || later().filter(|one| *one.topic == *topic);
-            if own().all(|one| first_id(one.partition) == first_id(0)) {
-                continue;
-            }
-            let all = Vec::from_iter(ids.keys().map(|index| TopicPartition::new(topic, *index)));
-            let commits = self.client.groups().committed(group, &all).await?;
-            let highest = commits.iter().map(|one| one.partition).max();
-            let oldest_us = commits.iter().map(|one| one.committed_at_us).min();
-            let Some((highest, oldest_us)) = highest.zip(oldest_us) else {
-                continue;
-            };
-            let until = Instant::now() + RESOLVE_TIMEOUT;
-            for one in uncommitted {
-                if *one.topic == *topic
-                    && one.partition > highest
-                    && first_id(one.partition) != first_id(highest)
-                    && let Some((offset, log_start)) = self
-                        .resolve(one, Position::Timestamp(oldest_us), until)
-                        .await
-                    && log_start > 0
-                    && offset <= log_start
-                {
-                    missed.push(one.clone());
-                }
-            }
-        }
-        Ok(missed)
     }
 
     /// The server time of the oldest committed offset, in each topic of `partitions` that has one.

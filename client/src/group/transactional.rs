@@ -1,5 +1,6 @@
 //! Commits a group member's offsets as part of a producer's transaction.
 
+use super::delivery_count::CommitMetadata;
 use super::{GroupConsumer, Received};
 use crate::error::ClientError;
 use crate::partition::TopicPartition;
@@ -51,7 +52,9 @@ impl GroupConsumer {
                 topic: partition.topic.to_string(),
                 partition: partition.partition,
                 next_offset,
-                metadata: String::new(),
+                metadata: self
+                    .commits
+                    .encode_metadata(partition, CommitMetadata::default()),
             }
         };
         let requests =

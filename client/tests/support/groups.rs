@@ -187,7 +187,10 @@ impl GroupService for Service {
             committed_at_us: 1,
         });
         let offsets = offsets.collect();
-        Ok(Response::new(v1::FetchOffsetsResponse { offsets }))
+        Ok(Response::new(v1::FetchOffsetsResponse {
+            offsets,
+            added: Vec::new(),
+        }))
     }
 
     async fn list(

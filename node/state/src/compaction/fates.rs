@@ -76,6 +76,14 @@ pub(super) enum BatchFate {
     Filter,
 }
 
+#[derive(PartialEq, Eq)]
+pub(super) enum RecordFate {
+    Keep,
+    Remove,
+    /// Removed although it is the last of its key: a tombstone.
+    Expire,
+}
+
 pub struct Fates {
     keys: KeyMap,
     /// The clean end after this pass.
@@ -104,19 +112,19 @@ impl Fates {
     }
 
     /// For a committed record of `input`.
-    pub(super) fn keeps(&self, input: &Input, record: Record<'_>) -> bool {
+    pub(super) fn of_record(&self, input: &Input, record: Record<'_>) -> RecordFate {
         let offset = record.offset;
         if offset < self.manifest.log_start {
-            return false;
+            return RecordFate::Remove;
         }
         let Some(key) = record.key.filter(|_| offset < self.map_end) else {
-            return true;
+            return RecordFate::Keep;
         };
         if self.keys.is_superseded(key, offset) {
-            return false;
+            return RecordFate::Remove;
         }
         if !record.is_tombstone {
-            return true;
+            return RecordFate::Keep;
         }
         let since_us = match Bug::TombstoneByAppendTime.is_planted() {
             true => Some(input.batch.base_timestamp()),
@@ -126,11 +134,11 @@ impl Fates {
             self.delete_retention_us == 0 || is_expired(us, self.delete_retention_us, self.now)
         };
         if since_us.is_some_and(has_expired) && !self.is_last(offset) {
-            return false;
+            return RecordFate::Expire;
         }
         let mut first = self.first_tombstone.lock();
         *first = Some(first.map_or(offset, |first| first.min(offset)));
-        true
+        RecordFate::Keep
     }
 
     fn is_last(&self, offset: u64) -> bool {
@@ -160,8 +168,9 @@ impl Job for Survey {
         match self.fates.of_batch(input) {
             BatchFate::Copy => {}
             BatchFate::Filter if input.batch.producer().is_none() => {
-                let judge =
-                    |record: Record<'_>| self.would_change |= !self.fates.keeps(input, record);
+                let judge = |record: Record<'_>| {
+                    self.would_change |= self.fates.of_record(input, record) != RecordFate::Keep;
+                };
                 for_each_record(&input.batch, judge).map_err(input.undecodable())?;
             }
             BatchFate::Filter | BatchFate::Remove => self.would_change = true,

@@ -3,7 +3,7 @@
 
 use super::{
     Fates, PassError,
-    fates::BatchFate,
+    fates::{BatchFate, RecordFate},
     inputs::{Input, Job},
 };
 use imprint_proto::{
@@ -22,6 +22,8 @@ pub struct Rewrite {
     output: FileWriter,
     /// The aborted transactions of the inputs so far.
     aborted: Vec<AbortedRange>,
+    /// The offset of the last tombstone so far that was removed because it has expired.
+    pub expired_tombstone: Option<u64>,
 }
 
 impl Rewrite {
@@ -32,6 +34,7 @@ impl Rewrite {
             rewriter: Rewriter::new(group, from),
             output,
             aborted: Vec::new(),
+            expired_tombstone: None,
         }
     }
 
@@ -57,7 +60,11 @@ impl Job for Rewrite {
             BatchFate::Filter => {
                 let (mut seen, mut kept) = (0, Vec::new());
                 let keep = |record: Record<'_>| {
-                    let keeps = self.fates.keeps(input, record);
+                    let fate = self.fates.of_record(input, record);
+                    if fate == RecordFate::Expire {
+                        self.expired_tombstone = Some(record.offset);
+                    }
+                    let keeps = fate == RecordFate::Keep;
                     seen += 1;
                     kept.extend(keeps.then_some(record.offset));
                     keeps

@@ -97,6 +97,8 @@ pub struct Group {
     pub(super) mirrored: BTreeMap<(u64, u32), u64>,
     /// The negative offsets that Kafka clients committed, by topic id and partition. Their slots have no offset.
     pub(super) negative: BTreeMap<(u64, u32), ClassicOffset>,
+    /// By topic id, its partition count at the group's first commit in it. Empty before logical version 9.
+    pub(super) known_partitions: BTreeMap<u64, u32>,
     /// Sorted by topic id. Empty unless the group is packed.
     pub(super) packed: Vec<PackedTopic>,
 }
@@ -193,6 +195,8 @@ impl Group {
             .retain(|(topic_id, _), _| kept.contains(topic_id));
         self.negative
             .retain(|(topic_id, _), _| kept.contains(topic_id));
+        self.known_partitions
+            .retain(|topic_id, _| kept.contains(topic_id));
         self.mirrored
             .retain(|(topic_id, _), _| kept.contains(topic_id));
     }

@@ -22,7 +22,7 @@ const _: () =
 envelope! {
     /// Both the command and its record in a snapshot.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub struct GroupLimits: version 1, compat 0 {
+    pub struct GroupLimits: version 2, compat 0 {
         /// New groups are refused above this size of the state.
         state_bytes: u64,
         /// Of one group.
@@ -34,6 +34,9 @@ envelope! {
         /// The default until that feature is active.
         #[since(1)]
         migration: MigrationPolicy = MigrationPolicy::Bidirectional,
+        /// Groups keep their `known_partitions`. False until the feature `reader-safeguards` is active, and never unset.
+        #[since(2)]
+        notes_partitions: bool = false,
     }
 }
 
@@ -44,6 +47,7 @@ impl GroupLimits {
             members: settings.get(keys::GROUPS_MAX_MEMBERS),
             partitions: settings.get(keys::GROUPS_MAX_PARTITIONS),
             kafka_parity: false,
+            notes_partitions: false,
             migration: MigrationPolicy::Bidirectional,
         }
     }

@@ -92,6 +92,25 @@ impl Group {
         })
     }
 
+    /// Whether the partition was added after the group's first commit in its topic.
+    #[doc(hidden)]
+    pub fn was_added(&self, topic: &str, partition: u32) -> bool {
+        let known = (self.topics.get(topic)).and_then(|it| self.known_partitions.get(&it.topic_id));
+        known.is_some_and(|known| partition >= *known)
+    }
+
+    /// Runs before each change, which may add partitions. So it also serves a group that committed before logical version 9.
+    pub(super) fn note_known_partitions(&mut self) {
+        for topic in self.topics.values() {
+            if !self.known_partitions.contains_key(&topic.topic_id)
+                && topic.slots.iter().any(|slot| slot.committed.is_some())
+            {
+                self.known_partitions
+                    .insert(topic.topic_id, topic.slots.len() as u32);
+            }
+        }
+    }
+
     /// Whether the members allow a seek in this partition.
     #[doc(hidden)]
     pub fn can_seek(&self, topic: &str, partition: u32) -> bool {
@@ -198,6 +217,8 @@ impl Group {
                     && let Some(slot) = topic.slots.get_mut(*partition as usize)
                 {
                     self.negative.remove(&(topic.topic_id, *partition));
+                    // A partition whose offset is deleted starts as in a new group.
+                    self.known_partitions.remove(&topic.topic_id);
                     slot.committed = None;
                 }
             }

@@ -29,7 +29,7 @@ envelope! {
 
 envelope! {
     #[derive(Debug, Clone, PartialEq)]
-    pub struct GroupRecord: version 5, compat 0 {
+    pub struct GroupRecord: version 6, compat 0 {
         name: String,
         generation: u64,
         active_us: u64,
@@ -54,6 +54,9 @@ envelope! {
         /// Empty until the feature `kafka-parity` is active.
         #[since(5)]
         negative: BTreeMap<(u64, u32), ClassicOffset> = BTreeMap::new(),
+        /// Empty until the feature `reader-safeguards` is active.
+        #[since(6)]
+        known_partitions: BTreeMap<u64, u32> = BTreeMap::new(),
     }
 }
 
@@ -150,6 +153,7 @@ pub(super) fn to_record(name: &str, group: &Group) -> GroupRecord {
         leader_epochs: group.leader_epochs.clone(),
         mirrored: group.mirrored.clone(),
         negative: group.negative.clone(),
+        known_partitions: group.known_partitions.clone(),
         packed: packed.collect(),
     }
 }
@@ -192,6 +196,7 @@ pub(super) fn from_record(record: GroupRecord) -> Group {
         leader_epochs: record.leader_epochs,
         mirrored: record.mirrored,
         negative: record.negative,
+        known_partitions: record.known_partitions,
         ..Group::default()
     };
     let is_member = |number: &u64| group.members.contains_key(number);

@@ -147,6 +147,11 @@ impl GroupsState {
         self.limits.is_some_and(|limits| limits.kafka_parity)
     }
 
+    #[doc(hidden)]
+    pub fn notes_partitions(&self) -> bool {
+        self.limits.is_some_and(|limits| limits.notes_partitions)
+    }
+
     #[cfg(test)]
     pub(crate) fn with_kafka_parity() -> Self {
         let mut state = Self::default();
@@ -159,6 +164,7 @@ impl GroupsState {
 
     pub(super) fn set_limits(&mut self, mut limits: GroupLimits) {
         limits.kafka_parity |= self.has_kafka_parity();
+        limits.notes_partitions |= self.notes_partitions();
         self.bounds = limits.bounds();
         if self.limits.replace(limits).is_none() {
             self.groups.values_mut().for_each(Group::pack);
@@ -226,9 +232,13 @@ impl GroupsState {
         change: impl FnOnce(&mut Group) -> T,
     ) -> Option<T> {
         self.refund(name);
+        let notes_partitions = self.notes_partitions();
         let group = self.groups.get_mut(name)?;
         let had_members = group.member_count() > 0;
         group.unpack();
+        if notes_partitions {
+            group.note_known_partitions();
+        }
         let result = change(group);
         if self.limits.is_some() {
             group.pack();

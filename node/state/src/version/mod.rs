@@ -163,6 +163,8 @@ pub const DEFAULT_REPLICATION: &str = "default-replication";
 pub const TOPIC_SAFEGUARDS: &str = "topic-safeguards";
 /// A link follows what its data needs, keeps the names that it would copy, and remembers which groups were moved.
 pub const LINK_DEFAULTS: &str = "link-defaults";
+/// A manifest records its highest expired tombstone, and a consumer group the partitions that its topics had at first.
+pub const READER_SAFEGUARDS: &str = "reader-safeguards";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -489,6 +491,12 @@ pub const FEATURES: &[Feature] = &[
         since: 9,
         always: true,
         about: "links follow what their data needs unless told not to, and can exclude topics",
+    },
+    Feature {
+        name: READER_SAFEGUARDS,
+        since: 9,
+        always: true,
+        about: "a consumer learns of tombstones that expired unread, and of partitions added since its group began",
     },
 ];
 

@@ -40,50 +40,85 @@ fn a_group_that_was_passed_by_a_trim_fails_until_it_is_told_to_skip() {
 fn a_group_fails_at_a_partition_that_was_added_and_trimmed_while_it_was_stopped() {
     let live = with_numbers(1);
     assert_eq!(live.ok("consume t -g g -e"), "0\n");
-    live.ok("topic add-partitions t --total 2");
-    live.pipe("produce t -p 1", &numbers(0..10));
-    live.ok("topic trim t -p 1 --before 9 -y");
-    for _ in 0..2 {
-        assert_reports(&live.run("consume t -g g -e", ""), 1, "removed 9 offset(s)");
+    // The second partition's id directly follows the first's.
+    for partition in 1..3 {
+        live.ok(&format!("topic add-partitions t --total {}", partition + 1));
+        live.pipe(&format!("produce t -p {partition}"), &numbers(0..10));
+        live.ok(&format!("topic trim t -p {partition} --before 9 -y"));
+        for _ in 0..2 {
+            assert_reports(&live.run("consume t -g g -e", ""), 1, "removed 9 ");
+        }
+        assert_eq!(live.ok("consume t -g g -e --on-trimmed start"), "9\n");
+        assert_eq!(live.ok("consume t -g g -e"), "");
+        live.ok(&format!("topic create other-{partition}"));
     }
-    assert_eq!(live.ok("consume t -g g -e --on-trimmed start"), "9\n");
-    assert_eq!(live.sorted("consume t -g new -e").len(), 2);
+    assert_eq!(live.sorted("consume t -g new -e").len(), 3);
+    // This one begins after the topic grew, and has a commit in one partition only.
+    live.ok("group seek partly t -p 0 --to 1 -y");
+    assert_eq!(live.ok("consume t -g partly -e"), "9\n9\n");
 }
 
-#[test]
-fn a_group_that_resumes_before_expired_tombstones_fails_until_it_is_told_to_skip() {
+fn compacted(messages: &str) -> Live {
     let live = Live::start(1);
     live.ok("topic create t --set cleanup.policy=compact");
-    live.pipe("produce t -K :", "gone:1\nkept:2\n");
-    live.ok("group seek unstarted t --to 0 -y");
-    for group in ["prompt", "late"] {
-        assert_eq!(live.ok(&format!("consume t -g {group} -e")), "1\n2\n");
-    }
-    live.pipe("produce t -K : -Z", "gone:\na:3\nb:4\n");
-    live.ok("topic compact t --wait");
-    assert_eq!(live.ok("consume t -g prompt -e"), "\n3\n4\n");
+    live.pipe("produce t -K : -Z", messages);
+    live
+}
 
+/// Lets the tombstones expire, and waits until `left` is what the topic holds.
+fn expire_tombstones(live: &Live, left: &str) {
     live.ok("topic alter t --set delete.retention.ms=0 --yes");
     eventually!(
         blocking,
         within = PATIENCE,
-        "the tombstone is removed",
-        live.ok("consume t -e"),
-        |read| read == "2\n3\n4\n"
+        "the tombstones are removed",
+        live.ok("consume t -e --on-trimmed start"),
+        |read| read == left
     );
-    for _ in 0..2 {
-        let output = live.run("consume t -g late -e", "");
+}
+
+#[test]
+fn a_group_misses_nothing_if_no_last_tombstone_has_expired() {
+    let live = compacted("a:1\n");
+    assert_eq!(live.ok("consume t -g g -e"), "1\n");
+    live.pipe("produce t -K : -Z", "a:2\na:\na:3\nb:4\n");
+    live.ok("topic compact t --wait");
+    expire_tombstones(&live, "3\n4\n");
+    assert_eq!(live.ok("consume t -g g -e"), "3\n4\n");
+}
+
+#[test]
+fn a_group_that_resumes_before_expired_tombstones_fails_until_it_is_told_to_skip() {
+    let live = compacted("gone:1\na:2\nb:3\n");
+    live.ok("group seek unstarted t --to 0 -y");
+    live.ok("group seek moved t --to 1 -y");
+    for group in ["prompt", "late", "lagging"] {
+        assert_eq!(live.ok(&format!("consume t -g {group} -n 1")), "1\n");
+    }
+    live.pipe("produce t -K : -Z", "gone:\nc:4\nd:5\n");
+    live.ok("topic compact t --wait");
+    assert_eq!(live.ok("consume t -g prompt -n 3"), "2\n3\n\n");
+    for group in ["lagging", "between"] {
+        assert_eq!(live.ok(&format!("consume t -g {group} -n 1")), "2\n");
+    }
+
+    expire_tombstones(&live, "2\n3\n4\n5\n");
+    for group in ["late", "late", "lagging", "moved"] {
+        let output = live.run(&format!("consume t -g {group} -e"), "");
         assert_reports(&output, 1, "may miss that keys were deleted");
         assert_reports(&output, 1, "--on-trimmed start");
         assert_eq!(output.stdout, b"");
     }
-    assert_eq!(live.ok("consume t -g late -n 1 --on-trimmed start"), "3\n");
-    assert_eq!(live.ok("consume t -g late -e"), "4\n");
+    assert_eq!(live.ok("consume t -g late -n 1 --on-trimmed start"), "2\n");
+    live.ok("group seek moved t --to 2 -y");
     // These have never seen the deleted value.
     for group in ["new", "unstarted"] {
         assert_eq!(live.ok(&format!("consume t -g {group} -n 1")), "2\n");
-        assert_eq!(live.ok(&format!("consume t -g {group} -e")), "3\n4\n");
     }
+    for group in ["late", "moved", "between", "new", "unstarted"] {
+        assert_eq!(live.ok(&format!("consume t -g {group} -e")), "3\n4\n5\n");
+    }
+    assert_eq!(live.ok("consume t -g prompt -e"), "4\n5\n");
 }
 
 #[test]

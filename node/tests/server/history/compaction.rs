@@ -213,6 +213,41 @@ async fn an_expired_tombstone_costs_its_own_file_and_later_ones_expire_in_their_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_paused_consumer_fails_at_a_tombstone_that_expired_meanwhile() {
+    let (mut cluster, mut table) = (Cluster::new().await, BTreeMap::new());
+    let compacted = [
+        ("cleanup_policy", "compact"),
+        ("min_compaction_lag_ms", "0"),
+        ("delete_retention_ms", "0"),
+    ];
+    cluster.alter(&compacted).await;
+    cluster.put(&mut table, &values(0..1, 0)).await;
+    let consumer = cluster.client.consumer("t", ConsumerOptions::default());
+    let mut consumer = consumer.await.unwrap();
+    while consumer.next().await.unwrap().unwrap().next_offset == 0 {}
+    consumer.pause(0).unwrap();
+    // The consumer holds this reply, and stops reading.
+    cluster.put(&mut table, &values(1..2, 0)).await;
+    let paused = tokio::time::timeout(Duration::from_secs(1), consumer.next());
+    paused.await.unwrap_err();
+
+    cluster.put(&mut table, &[("k0".into(), None)]).await;
+    cluster.put(&mut table, &values(2..3, 0)).await;
+    cluster.compact().await;
+    table.retain(|_, (_, _, value)| value.is_some());
+    cluster.wait_for_only(&table).await;
+    consumer.resume(0).unwrap();
+    let error = loop {
+        match consumer.next().await.unwrap() {
+            Ok(fetched) => assert!(fetched.next_offset <= 2),
+            Err(error) => break error.to_string(),
+        }
+    };
+    assert!(error.contains("tombstone at offset 2 "), "{error}");
+    cluster.stop(&NODES).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_removed_while_compaction_is_off_or_within_the_minimum_lag() {
     let (mut cluster, mut table) = (Cluster::new().await, BTreeMap::new());
     let admin = cluster.client.admin();

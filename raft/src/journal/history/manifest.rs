@@ -136,7 +136,7 @@ imprint_proto::envelope! {
 imprint_proto::envelope! {
     /// A partition's history. The default is that of a partition without any.
     #[derive(Debug, Clone, Default, PartialEq, Eq)]
-    pub struct Manifest: version 0, compat 0 {
+    pub struct Manifest: version 1, compat 0 {
         /// The last Prepare, Commit or trim entry that was applied; `None` before the first Prepare.
         last: Option<LogPos>,
         /// Trims before the first Prepare count only from the first Commit on. See [`Manifest::log_start_with`].
@@ -152,6 +152,9 @@ imprint_proto::envelope! {
         cleaned: Vec<(u64, u64)>,
         /// The lowest offset of a tombstone that the last pass kept. No other below the clean end expires before it.
         first_tombstone: Option<u64>,
+        /// The highest offset of a tombstone that expired, and its [`Manifest::cleaned_at`]. `None` before logical version 9.
+        #[since(1)]
+        expired_tombstone: Option<(u64, u64)> = None,
     }
 }
 
@@ -214,6 +217,11 @@ impl Manifest {
     pub fn cleaned_at(&self, offset: u64) -> Option<u64> {
         let before = self.cleaned.partition_point(|(end, _)| *end <= offset);
         self.cleaned.get(before).map(|(_, time_us)| *time_us)
+    }
+
+    /// The bytes by which replicas compare manifests: in the oldest version that holds this one, as an earlier release has them.
+    pub fn comparable_bytes(&self) -> bytes::Bytes {
+        imprint_proto::envelope::encode_as(self, self.expired_tombstone.is_some().into())
     }
 
     /// Validates a manifest that came from a file or a peer.

@@ -35,7 +35,7 @@ imprint_proto::envelope! {
         outputs: Vec<Row>,
         /// Set by the last step of a pass.
         clean_end: Option<u64>,
-        /// With `clean_end`: the new [`Manifest::first_tombstone`].
+        /// With `clean_end`: the new [`Manifest::first_tombstone`]. Without: see [`Step::expiring`].
         first_tombstone: Option<u64>,
         /// The leader epochs of adopted segments, each with its first offset.
         epochs: Vec<(u64, u64)>,
@@ -60,6 +60,17 @@ impl Step {
             inputs: inputs.iter().map(|row| row.segment.hash).collect(),
             outputs: vec![output],
             ..Self::default()
+        }
+    }
+
+    /// Names the highest tombstone that this compaction removes because it has expired. Only from logical version 9.
+    ///
+    /// It uses a field that a compaction leaves empty. A new one would change the digest of a manifest with a pending step, which
+    /// replicas of different releases compare.
+    pub fn expiring(self, tombstone: Option<u64>) -> Self {
+        Self {
+            first_tombstone: tombstone,
+            ..self
         }
     }
 
@@ -283,6 +294,10 @@ impl Manifest {
             self.rows.splice(replaced, step.outputs);
         }
         self.add_epochs(step.epochs);
+        if let Some(offset) = step.first_tombstone.filter(|_| step.clean_end.is_none()) {
+            let expired = self.cleaned_at(offset).map(|time_us| (offset, time_us));
+            self.expired_tombstone = self.expired_tombstone.max(expired);
+        }
         if let Some(end) = step.clean_end.filter(|end| *end >= self.clean_end()) {
             self.first_tombstone = step.first_tombstone;
             self.raise_clean_end(end, commit.time_us);

@@ -278,6 +278,24 @@ fn the_time_at_which_an_offset_was_cleaned_never_falls_and_the_list_is_bounded()
     assert_eq!(log.manifest.cleaned, [(1_300, 1_200 * 7)]);
 }
 
+#[test]
+fn the_highest_expired_tombstone_is_kept_with_the_time_of_the_pass_that_reached_it() {
+    let mut log = Log::of_three_rows();
+    for (end, time_us) in [(10, 100), (30, 200)] {
+        let id = log.prepare(Step::clean_to(end));
+        assert!(log.commit_with(id, time_us, 0));
+    }
+    assert_eq!(log.manifest.comparable_bytes()[0], 0);
+    for (name, offset, highest) in [(7, 5, (5, 100)), (8, 15, (15, 200)), (9, 6, (15, 200))] {
+        let at = offset as usize / 10;
+        let output = row(at as u64 * 10, at as u64 * 10 + 10, name);
+        let step = Step::compact(&log.manifest.rows[at..=at], output);
+        assert!(log.run(step.expiring(Some(offset))));
+        assert_eq!(log.manifest.expired_tombstone, Some(highest));
+    }
+    assert_eq!(log.manifest.first_tombstone, None);
+}
+
 /// A log with every kind of change.
 fn eventful_log() -> Log {
     let mut log = Log::of_three_rows();

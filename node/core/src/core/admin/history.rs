@@ -15,7 +15,6 @@ use crate::{
     tiering::{may_have_objects, wants_uploads},
 };
 use imprint_proto::{
-    envelope,
     ids::{GroupId, NodeId},
     v1,
 };
@@ -78,10 +77,7 @@ impl Admin {
         v1::ReplicaHistory {
             term,
             index,
-            manifest_digest: format!(
-                "{:016x}",
-                xxh3_64(&envelope::encode(manifest.manifest().as_ref()))
-            ),
+            manifest_digest: format!("{:016x}", xxh3_64(&manifest.comparable_bytes())),
             end_offset: manifest.end(),
             clean_offset: manifest.clean_end(),
             segments: rows.len() as u64,

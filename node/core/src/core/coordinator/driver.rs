@@ -10,7 +10,7 @@ use crate::{
         consumer::MigrationPolicy,
     },
     controller::ControllerState,
-    version::{CAPACITY, KAFKA_PARITY, SESSION_HANDOVER},
+    version::{CAPACITY, KAFKA_PARITY, READER_SAFEGUARDS, SESSION_HANDOVER},
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -91,6 +91,8 @@ impl Coordinator {
                 limits.kafka_parity = true;
                 limits.migration = MigrationPolicy::of(&self.node.settings);
             }
+            limits.notes_partitions =
+                state.notes_partitions() || controller.versions.is_on(READER_SAFEGUARDS);
             (controller.versions.is_on(CAPACITY) && state.limits() != Some(limits))
                 .then(|| limits.encode())
         })

@@ -7,7 +7,7 @@ use super::{
     no_group,
 };
 use crate::{
-    consumer_groups::{Command, CommitOffsets, NewOffset, TopicOffsets},
+    consumer_groups::{Command, CommitOffsets, GroupsState, NewOffset, TopicOffsets},
     controller::ControllerState,
     core::routing::{
         leader::confirm_leader,
@@ -178,6 +178,12 @@ impl Coordinator {
         results: &mut [Result<(), Failure>],
         context: &CallContext,
     ) -> Result<(), Failure> {
+        // The first commit can come before the driver's first tick.
+        if !coordinator.shard.read(GroupsState::notes_partitions)
+            && let Some(limits) = self.changed_limits(coordinator)
+        {
+            Box::pin(coordinator.propose_encoded(limits, context.deadline)).await?;
+        }
         let mut rest = wanted.into_iter().peekable();
         let mut commits = Vec::new();
         while rest.peek().is_some() {
@@ -223,14 +229,17 @@ impl Coordinator {
         confirm_leader(coordinator.log.replica.as_ref(), context.deadline).await?;
         coordinator.wait_stable(request, context).await?;
         let controller = self.node.controller();
-        let offsets = coordinator.shard.read(|state| {
+        let response = coordinator.shard.read(|state| {
             let group = state.group(&request.group)?;
+            // The group learns only shortly afterwards that a topic was re-created.
+            let is_current = |topic: &str| {
+                let known = group.topics.get(topic);
+                known.is_some_and(|known| !controller.was_recreated(topic, known.topic_id))
+            };
             let committed = |(topic, partition): (&str, u32)| {
-                // The group learns only shortly afterwards that a topic was re-created.
-                if controller.was_recreated(topic, group.topics.get(topic)?.topic_id) {
-                    return None;
-                }
-                let committed = group.committed(topic, partition)?;
+                let committed = group
+                    .committed(topic, partition)
+                    .filter(|_| is_current(topic))?;
                 Some(v1::CommittedOffset {
                     topic: topic.to_owned(),
                     partition,
@@ -240,7 +249,13 @@ impl Coordinator {
                 })
             };
             let asked = request.partitions.iter();
-            Some(match request.partitions.is_empty() {
+            let added = asked.clone().filter(|one| {
+                group.was_added(&one.topic, one.partition)
+                    && group.committed(&one.topic, one.partition).is_none()
+                    && is_current(&one.topic)
+            });
+            let added = added.cloned().collect();
+            let offsets = match request.partitions.is_empty() {
                 true => group
                     .slots()
                     .filter_map(|(name, _, at, _)| committed((name, at)))
@@ -248,10 +263,10 @@ impl Coordinator {
                 false => asked
                     .filter_map(|asked| committed((&asked.topic, asked.partition)))
                     .collect(),
-            })
+            };
+            Some(v1::FetchOffsetsResponse { offsets, added })
         });
-        let offsets = offsets.ok_or_else(|| no_group(&request.group))?;
-        Ok(v1::FetchOffsetsResponse { offsets })
+        response.ok_or_else(|| no_group(&request.group))
     }
 
     /// Creates the consumer group if needed. `coordinator` is `None` only for a dry run before the offsets topic exists.

@@ -23,7 +23,6 @@ pub(crate) use elsewhere::at_offset;
 
 use super::{CoreParts, control::Control, local::LocalNode, routing::Router, streams::StreamLimit};
 use crate::permits::Budget;
-use imprint_raft::seams::Clock;
 use std::sync::Arc;
 
 /// Serves reads.
@@ -31,7 +30,6 @@ pub(crate) struct Fetch {
     node: Arc<LocalNode>,
     router: Arc<Router>,
     control: Arc<Control>,
-    clock: Arc<dyn Clock>,
     /// Bounds the bytes that are being read or sent to clients.
     pub(super) read_budget: Arc<Budget>,
     /// Bounds the read buffers that connections refer to without a copy.
@@ -53,7 +51,6 @@ impl Fetch {
             node: Arc::clone(node),
             router: Arc::clone(router),
             control: Arc::clone(control),
-            clock: Arc::clone(&parts.clock),
             key_checks: Default::default(),
             read_budget: Budget::shared(parts.limits.read_bytes),
             lent_budget: Budget::new(parts.limits.read_bytes / 4),

@@ -228,7 +228,7 @@ impl Fetch {
             served_by: Some(self.node.node_ref(self.node.node_id(), &context.listener)),
             staleness_ms: staleness.map_or(u64::MAX, |ms| u64::try_from(ms).unwrap_or(u64::MAX)),
             metadata_may_be_stale: false,
-            expired_tombstones: self.expired_tombstones(found, replica.as_ref(), offset),
+            compaction: super::tombstones::progress(found, replica.as_ref(), offset),
         };
         Ok(PolledBatches {
             head,

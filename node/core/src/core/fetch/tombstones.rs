@@ -1,34 +1,29 @@
-//! Tells a reader that tombstones ahead of it may be gone. The manifest knows when compaction reached an offset and how many records
-//! each file has lost, but not which of them were tombstones.
+//! Tells a reader what it needs to know whether it has missed a tombstone.
 
-use super::Fetch;
-use crate::{backend::Replica, controller::settings::TopicSettings, core::Found};
+use crate::{
+    backend::Replica,
+    controller::settings::{COMPACTION, TopicSettings},
+    core::Found,
+};
 use imprint_proto::v1;
 
-impl Fetch {
-    pub(super) fn expired_tombstones(
-        &self,
-        found: &Found,
-        replica: &dyn Replica,
-        offset: u64,
-    ) -> Option<v1::ExpiredTombstones> {
-        let manifest = replica.history()?.manifest();
-        if offset >= manifest.clean_end() {
-            return None;
-        }
-        let kept_ms = TopicSettings::of(&found.topic.settings).delete_retention_ms;
-        let cutoff_us = (self.clock.now_micros()).saturating_sub(kept_ms.saturating_mul(1000));
-        let expired = manifest.cleaned.partition_point(|(_, us)| *us <= cutoff_us);
-        let &(end, compacted_at_us) = manifest.cleaned[..expired].last()?;
-        let ahead = &manifest.rows[manifest.rows.partition_point(|row| row.to <= offset)..];
-        let rows = ahead.iter().take_while(|row| row.from < end);
-        let removed = rows
-            .filter(|row| row.generation.is_some())
-            .map(|row| (row.to - row.from).saturating_sub(row.records));
-        let removed_offsets = removed.sum::<u64>().min(end.saturating_sub(offset));
-        (removed_offsets > 0).then_some(v1::ExpiredTombstones {
-            compacted_at_us,
-            removed_offsets,
-        })
-    }
+/// For a read from `offset`, and to be called after it. `None` unless the topic is compacted, or once was.
+pub(super) fn progress(
+    found: &Found,
+    replica: &dyn Replica,
+    offset: u64,
+) -> Option<v1::CompactionProgress> {
+    let settings = &found.topic.settings;
+    // Saves parsing the settings of other topics.
+    let is_compacted =
+        || settings.contains_key(COMPACTION.name) && TopicSettings::of(settings).compaction;
+    let manifest = replica.history().map(|history| history.manifest());
+    let last_pass = manifest.as_ref().and_then(|it| it.cleaned.last().copied());
+    let expired = manifest.and_then(|it| it.expired_tombstone);
+    let expired = expired.filter(|(highest, _)| *highest >= offset);
+    (last_pass.is_some() || is_compacted()).then(|| v1::CompactionProgress {
+        last_pass_us: last_pass.map_or(0, |(_, time_us)| time_us),
+        expired_tombstone: expired
+            .map(|(offset, pass_us)| v1::ExpiredTombstone { offset, pass_us }),
+    })
 }

@@ -10,6 +10,7 @@ use crate::{
     controller::settings::TopicSettings,
     core::duties::Deletion,
     tasks::patrol::Visit,
+    version::READER_SAFEGUARDS,
 };
 use futures_util::future::join;
 use imprint_proto::pacing::transfer_time;
@@ -42,10 +43,18 @@ pub(super) struct Pass<'a> {
     pub compresses: bool,
 }
 
+/// The file that replaces others.
+struct Output {
+    row: Row,
+    scratch: Scratch,
+    /// The highest that the inputs have and this file lacks.
+    expired_tombstone: Option<u64>,
+}
+
 /// Files that were rewritten before their turn.
 struct Rewritten {
     inputs: Vec<Row>,
-    output: Option<(Row, Scratch)>,
+    output: Option<Output>,
 }
 
 impl Pass<'_> {
@@ -137,15 +146,12 @@ impl Pass<'_> {
                     Some(ahead) => ahead.output,
                     None => self.rewrite(&rows, fates).await?,
                 };
-                let Some((output, scratch)) = output else {
+                let Some(output) = output else {
                     return Ok(false);
                 };
                 let replaced;
-                (replaced, *ahead) = join(
-                    self.replace(&rows, output, scratch),
-                    self.rewrite_ahead(next, fates),
-                )
-                .await;
+                (replaced, *ahead) =
+                    join(self.replace(&rows, output), self.rewrite_ahead(next, fates)).await;
                 replaced.map(|()| true)
             };
             match attempt.await {
@@ -174,11 +180,7 @@ impl Pass<'_> {
     }
 
     /// Writes the survivors of `rows` to one file. `None` if that would change nothing.
-    async fn rewrite(
-        &self,
-        rows: &[Row],
-        fates: &Arc<Fates>,
-    ) -> Result<Option<(Row, Scratch)>, PassError> {
+    async fn rewrite(&self, rows: &[Row], fates: &Arc<Fates>) -> Result<Option<Output>, PassError> {
         let survey = || self.read(rows, Survey::new(Arc::clone(fates)));
         let from = match rows {
             [] => return Ok(None),
@@ -198,15 +200,28 @@ impl Pass<'_> {
         let output = offloaded(io, move || create(scratch, from)).await??;
         let rewrite = Rewrite::new(Arc::clone(fates), output, self.visit.group.0, from);
         let rewrite = self.read(rows, rewrite).await?;
-        Ok(Some(offloaded(io, move || rewrite.finish()).await??))
+        let expired_tombstone = rewrite.expired_tombstone;
+        let (row, scratch) = offloaded(io, move || rewrite.finish()).await??;
+        Ok(Some(Output {
+            row,
+            scratch,
+            expired_tombstone,
+        }))
     }
 
-    async fn replace(&self, rows: &[Row], output: Row, scratch: Scratch) -> Result<(), PassError> {
+    async fn replace(&self, rows: &[Row], output: Output) -> Result<(), PassError> {
         let records: u64 = rows.iter().map(|row| row.records).sum();
-        let removed = records.saturating_sub(output.records);
-        let offsets = output.offsets();
-        self.run_step(Step::compact(rows, output), Some(scratch))
-            .await?;
+        let removed = records.saturating_sub(output.row.records);
+        let offsets = output.row.offsets();
+        let is_noted = self
+            .visit
+            .core
+            .controller()
+            .versions
+            .is_on(READER_SAFEGUARDS);
+        let expired = output.expired_tombstone.filter(|_| is_noted);
+        let step = Step::compact(rows, output.row).expiring(expired);
+        self.run_step(step, Some(output.scratch)).await?;
         if removed > 0 {
             let topic = TopicSettings::of(&self.visit.topic.settings);
             let allowed_by = format!(

@@ -276,3 +276,25 @@ fn a_commit_by_a_non_member_to_a_re_created_topic_rebalances() {
         assert_eq!(replayed, [0, 0], "the old rule");
     }
 }
+
+#[test]
+fn a_group_knows_which_partitions_came_after_its_first_commit_once_the_limits_say_so() {
+    let mut state = limited();
+    state.apply(&commit("g", 2, 0, 1), 1);
+    state.apply(&join("g", 3), 2);
+    assert!(
+        state.group("g").unwrap().known_partitions.is_empty(),
+        "the old rule"
+    );
+
+    state.set_limits(GroupLimits {
+        notes_partitions: true,
+        ..state.limits().unwrap()
+    });
+    state.apply(&join("g", 4), 3);
+    state.apply(&join("g", 5), 4);
+    let state = GroupsState::from_record(state.to_record());
+    let group = state.group("g").unwrap();
+    let added = (0..5).filter(|partition| group.was_added(&facts(5).name, *partition));
+    assert_eq!(Vec::from_iter(added), [3, 4]);
+}

@@ -144,13 +144,23 @@ impl Admin {
     /// # Errors
     /// `TOPIC_NOT_FOUND`, or one of the [common errors](ClientError#common-errors).
     pub async fn key_hash(&self, topic: &str) -> Result<Option<String>, ClientError> {
+        Ok(self.key_hashes(topic).await?.into_iter().next())
+    }
+
+    /// As [`Admin::key_hash`], followed by another hash if that placed some of the keys.
+    ///
+    /// # Errors
+    /// As [`Admin::key_hash`].
+    pub async fn key_hashes(&self, topic: &str) -> Result<Vec<String>, ClientError> {
         let request = v1::GetTopicRequest {
             name: topic.to_owned(),
             detect_key_hash: true,
             ..Default::default()
         };
         let reply = self.client.ask_with(request, self.policy()).await?;
-        Ok(Some(reply.key_hash).filter(|hash| !hash.is_empty()))
+        let mut hashes = vec![reply.key_hash, reply.second_key_hash];
+        hashes.retain(|hash| !hash.is_empty());
+        Ok(hashes)
     }
 
     /// Lists all topics.

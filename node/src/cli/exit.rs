@@ -366,7 +366,7 @@ pub fn reason_hint(reason: &str, server: &str) -> Option<String> {
             "a secured cluster needs --tls-ca with its CA certificate, or a --context, and a server name that its certificates list"
         }
         imprint_client::STALE_READ => {
-            "list more nodes with --server, or see `imprint cluster status`; `consume --allow-stale` reads what this node has"
+            "list more nodes with --server, or see `imprint cluster status`; `consume --allow-stale --at NODE` reads what that node has"
         }
         "UNAUTHENTICATED" => "log in with --context, --user, --token-file or --tls-cert",
         "PERMISSION_DENIED" => "an administrator grants rights with `imprint acl`",

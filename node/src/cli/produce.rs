@@ -149,13 +149,19 @@ async fn check_recent_keys(
     }
     // Producing reports any failure that matters.
     let (admin, topic) = (context.client.admin(), &args.topic);
-    let Ok(Some(recent)) = admin.key_hash(topic).await else {
+    let Ok(hashes) = admin.key_hashes(topic).await else {
         return Ok(());
     };
+    if hashes.is_empty() {
+        return Ok(());
+    }
     let own = match producer.partitioner().await {
-        Ok(own) if own.name() != recent => own.name(),
+        Ok(own) => own.name(),
         Err(error) if error.is_transient() => return Err(error.into()),
-        _ => return Ok(()),
+        Err(_) => return Ok(()),
+    };
+    let Some(recent) = hashes.into_iter().find(|hash| hash != own) else {
+        return Ok(());
     };
     // Keys also fit no hash after partitions were added, which was accepted then.
     let (remedy, supersedes) = match Partitioner::named(&recent) {
@@ -172,7 +178,7 @@ async fn check_recent_keys(
         }
     };
     let problem = format!(
-        "the recent keys of {topic} were not placed by its partitioner, so a key may land in another partition than before, where it \
+        "recent keys of {topic} were not placed by its partitioner, so a key may land in another partition than before, where it \
          supersedes nothing; use {remedy}"
     );
     if supersedes {

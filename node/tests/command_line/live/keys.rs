@@ -62,6 +62,21 @@ fn a_new_topic_takes_murmur2_and_health_names_keys_that_arrive_by_another() {
 }
 
 #[test]
+fn a_few_keys_of_another_hash_stop_tombstones_and_a_change_of_partitioner() {
+    let live = Live::start(1);
+    live.ok("topic create t -p 6 --set cleanup.policy=compact");
+    live.pipe("produce t -K :", &lines("v"));
+    let few = String::from_iter((0..8).map(|key| format!("other{key}:v\n")));
+    live.pipe("produce t -K : --partitioner crc32", &few);
+    let tombstone = live.run("produce t -K : -Z", "other1:\n");
+    assert_reports(&tombstone, 1, "use --partitioner crc32");
+    assert!(warnings(&live).contains("topic t (murmur2 and crc32)"));
+    live.ok("topic alter t --set partitioner=crc32 --move-keys");
+    let back = live.run("topic alter t --set partitioner=murmur2", "");
+    assert_reports(&back, 1, "--move-keys");
+}
+
+#[test]
 fn a_compacted_topic_whose_keys_fit_no_hash_takes_a_key_only_if_told_how() {
     let live = Live::start(1);
     live.ok("topic create t -p 3 --set cleanup.policy=compact");

@@ -4,10 +4,12 @@
 //! *shown* only if it fits far more keys than that.
 
 use imprint_client::Partitioner;
-use std::collections::BTreeSet;
+use std::{cmp::Reverse, collections::BTreeSet};
 
 /// The natural logarithm of the odds against chance at which a hash is shown: about 20,000 to 1.
 const LOG_ODDS: f64 = 10.0;
+/// The same for a hash that fits every key that another did not place: about 150 to 1.
+const LOG_ODDS_OF_REST: f64 = 5.0;
 /// Fewer keys in the last partition may well have been placed by hand.
 const LEAST_FOREIGN_KEYS: usize = 4;
 
@@ -53,7 +55,7 @@ impl KeySample {
         self.only(|key| !self.fits(hash, key))
     }
 
-    fn fits_all(&self, hash: Partitioner) -> bool {
+    pub fn fits_all(&self, hash: Partitioner) -> bool {
         !self.keys.is_empty() && self.count(hash) == self.keys.len()
     }
 
@@ -118,13 +120,25 @@ impl KeySample {
             && !hashes().into_iter().any(|hash| last.fits_all(hash))
     }
 
-    /// The topic's partitioner, or else the hash that the keys show best, and another that they show too.
+    /// A hash that placed keys that `first` did not.
+    pub fn besides(&self, first: Partitioner) -> Option<Partitioner> {
+        let others = self.beyond(first);
+        let second = others.best(Partitioner::Murmur2);
+        let log_odds = others.keys.len() as f64 * f64::from(self.partitions).ln();
+        let is_rest = others.keys.len() >= LEAST_FOREIGN_KEYS
+            && others.fits_all(second)
+            && log_odds >= LOG_ODDS_OF_REST;
+        (is_rest || others.shows(second)).then_some(second)
+    }
+
+    /// The topic's partitioner, or else the hash that the keys show best, and another that they show too. The one that fits more
+    /// keys comes first.
     pub fn two_hashes(&self, settled: Option<Partitioner>) -> Option<[Partitioner; 2]> {
         let best = || Some(self.best(Partitioner::Murmur2)).filter(|best| self.shows(*best));
         let first = settled.or_else(best)?;
-        let others = self.beyond(first);
-        let second = others.best(Partitioner::Murmur2);
-        others.shows(second).then_some([first, second])
+        let mut both = [first, self.besides(first)?];
+        both.sort_by_key(|hash| Reverse(self.count(*hash)));
+        Some(both)
     }
 }
 
@@ -179,7 +193,7 @@ mod tests {
             assert_eq!(keys.placed_by(Xxh3), Some(Xxh3));
         }
         let keys = sample(6, &[(Some(Crc32), 60)]);
-        assert_eq!(keys.two_hashes(Some(Murmur2)), Some([Murmur2, Crc32]));
+        assert_eq!(keys.two_hashes(Some(Murmur2)), Some([Crc32, Murmur2]));
     }
 
     #[test]

@@ -154,14 +154,23 @@ impl Fetch {
         Ok((sample, failures.is_empty()))
     }
 
-    /// As `GetTopicResponse.key_hash`.
-    pub async fn key_hash(&self, topic: &TopicRecord) -> &'static str {
+    /// As `key_hash` and `second_key_hash` in `GetTopicResponse`.
+    pub async fn key_hashes(&self, topic: &TopicRecord) -> [&'static str; 2] {
         let (sample, _) = self.recent_keys(topic, &CallContext::node(WITHIN)).await;
         match sample.majority(preferred(topic)) {
-            Some(hash) => hash.name(),
-            None if sample.keys.is_empty() => "",
-            None => "other",
+            Some(hash) => [
+                hash.name(),
+                sample.besides(hash).map_or("", Partitioner::name),
+            ],
+            None if sample.keys.is_empty() => ["", ""],
+            None => ["other", ""],
         }
+    }
+
+    /// Whether there are keys, and this hash leaves all that a sample has where they are.
+    pub async fn placed_every_key(&self, hash: &str, topic: &TopicRecord) -> bool {
+        let stored = self.stored_keys(topic, &CallContext::node(WITHIN)).await;
+        matches!((Partitioner::named(hash), stored), (Some(hash), Ok((sample, true))) if sample.fits_all(hash))
     }
 
     /// Checks topics for [`WITHIN`], and names all that the caller may see and whose keys arrived by two hashes at their last check.
@@ -198,7 +207,7 @@ impl Fetch {
         (!names.is_empty()).then(|| {
             format!(
                 "topic {names}: keys arrive by two partitioners, so their order is lost and tombstones miss their values. Give all \
-                 producers the first; librdkafka and kcat use crc32 unless they have partitioner=murmur2_random"
+                 producers the first, which placed more, and make it the topic's partitioner; librdkafka and kcat use crc32 unless they have partitioner=murmur2_random"
             )
         })
     }

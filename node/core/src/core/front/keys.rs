@@ -32,7 +32,8 @@ impl Core {
         };
         let may = |right| self.may(context, right, Resource::Topic(&request.name));
         if request.detect_key_hash && (may(Right::Read) || may(Right::Write)) {
-            response.key_hash = Box::pin(self.fetch.key_hash(&topic)).await.to_owned();
+            let hashes = Box::pin(self.fetch.key_hashes(&topic)).await;
+            [response.key_hash, response.second_key_hash] = hashes.map(str::to_owned);
         }
         self.hide_settings(&mut response.topic, context);
         Ok(response)

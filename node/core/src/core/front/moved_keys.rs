@@ -89,7 +89,7 @@ impl Core {
         let (before, after) = self.admin.try_update(update)?;
         let is_new = |hash: &&str| before.partitioner() != Some(hash) && after.partitions.len() > 1;
         match after.partitioner().filter(is_new) {
-            Some(hash) if hash != self.fetch.key_hash(&before).await => {
+            Some(hash) if !self.fetch.placed_every_key(hash, &before).await => {
                 Ok(self.queues.broken_by_partitioner(&after, context).await)
             }
             _ => Ok(Vec::new()),

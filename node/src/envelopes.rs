@@ -58,6 +58,7 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<imprint_node_state::controller::members::RecoverFrom>(),
         Kind::of::<imprint_node_state::controller::former_replication::FormerReplication>(),
         Kind::of::<imprint_node_state::controller::default_replication::FactorOrigins>(),
+        Kind::of::<imprint_node_state::controller::deleted_users::DeletedUsers>(),
         Kind::of::<imprint_node_state::controller::partitioner::SettlePartitioner>(),
         Kind::of::<imprint_node_state::controller::roster::RosterRecord>(),
         Kind::of::<imprint_node_state::controller::roster::AddedMember>(),

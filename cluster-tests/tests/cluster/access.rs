@@ -144,6 +144,11 @@ async fn each_credential_works_until_revoked_and_no_secret_is_logged_or_stored()
     run(&cluster, APP, &at_3, 0, "app");
     admin(&cluster, "user delete app --yes");
     run(&cluster, by_certificate, "topic list", 1, "not a user");
+    let again = "user create app --no-password";
+    run(&cluster, ADMIN, again, 1, "--reuse-name");
+    run(&cluster, by_certificate, "topic list", 1, "not a user");
+    admin(&cluster, &format!("{again} --reuse-name"));
+    run(&cluster, by_certificate, "user whoami", 0, "app");
 
     cluster.kill_all();
     let logs = [1, 2, 3].map(|id| cluster.log_of(id)).concat();

@@ -27,6 +27,9 @@ pub enum UserCommand {
         name: String,
         #[command(flatten)]
         new_password: NewPassword,
+        /// Also take the name of a deleted user, whose client certificates then work again unless they are revoked
+        #[arg(long)]
+        reuse_name: bool,
     },
     /// List users
     List,
@@ -150,10 +153,15 @@ pub async fn run(context: &Context, command: UserCommand) -> Result<(), CliError
         UserCommand::List => return list(context).await,
         UserCommand::Whoami => return whoami(context).await,
         UserCommand::Token(command) => return token(context, command).await,
-        UserCommand::Create { name, new_password } => {
+        UserCommand::Create {
+            name,
+            new_password,
+            reuse_name,
+        } => {
             let request = v1::CreateUserRequest {
                 name: name.clone(),
                 password: new_password.read().await?,
+                reuse_name,
                 ..Default::default()
             };
             access.create_user(request).await?;

@@ -31,7 +31,7 @@ pub struct ApplyArgs {
     /// Show the result without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// Also add partitions or change the partitioner where that breaks compaction or a queue's key order
+    /// Also add partitions or change the partitioner where that breaks compaction or a queue's key order, or compact keys that have moved
     #[arg(long)]
     move_keys: bool,
     /// Also change settings where that deletes stored messages, without asking

@@ -98,7 +98,7 @@ pub struct AlterArgs {
     /// Skip the confirmation of a change that deletes stored messages
     #[arg(long, short = 'y')]
     yes: bool,
-    /// Also change the partitioner where that breaks compaction or a queue's key order
+    /// Also change the partitioner where that breaks compaction or a queue's key order, or compact keys that have moved
     #[arg(long)]
     move_keys: bool,
 }

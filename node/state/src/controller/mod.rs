@@ -19,6 +19,7 @@ pub mod command;
 pub mod configs;
 pub mod custody;
 pub mod default_replication;
+pub mod deleted_users;
 pub mod deleting;
 pub mod deletion;
 pub mod epochs;

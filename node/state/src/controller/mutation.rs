@@ -86,6 +86,7 @@ impl StoredMutation {
             Err(Failure::new(Reason::FeatureInactive, message))
         };
         if result.is_ok() {
+            changed.note_deleted_users(&state.sections.users);
             *state = changed;
         }
         ForwardReply(result).encode().concat().into()

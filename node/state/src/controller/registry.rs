@@ -127,4 +127,5 @@ sections! {
     standby: super::standby::StandbyRecord,
     factor_origins: super::default_replication::FactorOrigins,
     former_replication: super::former_replication::FormerReplication,
+    deleted_users: super::deleted_users::DeletedUsers,
 }

@@ -165,6 +165,8 @@ pub const TOPIC_SAFEGUARDS: &str = "topic-safeguards";
 pub const LINK_DEFAULTS: &str = "link-defaults";
 /// A manifest records its highest expired tombstone, and a consumer group the partitions that its topics had at first.
 pub const READER_SAFEGUARDS: &str = "reader-safeguards";
+/// The controller remembers the names of deleted users.
+pub const DELETED_USERS: &str = "deleted-users";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -497,6 +499,12 @@ pub const FEATURES: &[Feature] = &[
         since: 9,
         always: true,
         about: "a consumer learns of tombstones that expired unread, and of partitions added since its group began",
+    },
+    Feature {
+        name: DELETED_USERS,
+        since: 9,
+        always: true,
+        about: "a deleted user's name is used again only with consent, since their client certificates would work again",
     },
 ];
 

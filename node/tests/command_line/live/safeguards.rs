@@ -135,6 +135,24 @@ fn another_partitioner_moves_the_keys_of_a_table_or_an_ordered_queue_only_if_tol
 }
 
 #[test]
+fn keys_that_have_moved_are_compacted_only_if_told() {
+    let live = Live::start(1);
+    live.ok("topic create grown steady empty -p 2");
+    let keys = String::from_iter((0..60).map(|key| format!("key{key}:v\n")));
+    for topic in ["grown", "steady"] {
+        live.pipe(&format!("produce {topic} -K :"), &keys);
+    }
+    live.ok("topic add-partitions grown --total 3");
+    let alter = |topic| format!("topic alter {topic} --set cleanup.policy=compact --yes");
+    let before = settings(&live, "grown");
+    assert_reports(&live.run(&alter("grown"), ""), 1, "--move-keys");
+    assert_eq!(settings(&live, "grown"), before);
+    for accepted in ["steady", "empty", "grown --move-keys"] {
+        live.ok(&alter(accepted));
+    }
+}
+
+#[test]
 fn a_protected_topic_keeps_its_replicas() {
     let live = Live::start(3);
     live.ok("topic create t -r 2 --set protected=true");

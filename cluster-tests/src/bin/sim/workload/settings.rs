@@ -96,8 +96,13 @@ impl<'a> Operator<'a> {
         let (actor, topic, began) = (self.actor, self.topic, now());
         let number = self.in_model(|settings| settings.ask(change));
         let admin = self.clients[0].admin();
-        let update =
-            admin.update_topic_accepting_deletion(topic, request(change, number), Vec::new());
+        let update = admin.update_topic_with(imprint_client::v1::UpdateTopicRequest {
+            name: topic.to_owned(),
+            set: request(change, number),
+            unset: Vec::new(),
+            accept_deletion: true,
+            move_keys: true,
+        });
         let answer = match timeout(patience, update).await {
             Ok(Ok(_)) => Answer::Done,
             Ok(Err(error)) => {

@@ -59,6 +59,11 @@ impl KeySample {
         !self.keys.is_empty() && self.count(hash) == self.keys.len()
     }
 
+    /// Whether no one hash placed all the keys, as after the topic has grown.
+    pub fn is_scattered(&self) -> bool {
+        !self.keys.is_empty() && !hashes().into_iter().any(|hash| self.fits_all(hash))
+    }
+
     fn fits_most(&self, hash: Partitioner) -> bool {
         self.count(hash) * 2 > self.keys.len()
     }
@@ -116,8 +121,7 @@ impl KeySample {
     /// others may be from before it was added.
     pub fn has_foreign_rule(&self) -> bool {
         let last = self.only(|(partition, _)| partition + 1 == self.partitions);
-        last.keys.len() >= LEAST_FOREIGN_KEYS
-            && !hashes().into_iter().any(|hash| last.fits_all(hash))
+        last.keys.len() >= LEAST_FOREIGN_KEYS && last.is_scattered()
     }
 
     /// A hash that placed keys that `first` did not.

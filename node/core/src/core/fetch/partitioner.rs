@@ -173,6 +173,12 @@ impl Fetch {
         matches!((Partitioner::named(hash), stored), (Some(hash), Ok((sample, true))) if sample.fits_all(hash))
     }
 
+    /// Whether a key's messages may lie in several partitions, also if the keys cannot be read.
+    pub async fn may_have_split_keys(&self, topic: &TopicRecord) -> bool {
+        let stored = self.stored_keys(topic, &CallContext::node(WITHIN)).await;
+        !matches!(stored, Ok((sample, true)) if !sample.is_scattered())
+    }
+
     /// Checks topics for [`WITHIN`], and names all that the caller may see and whose keys arrived by two hashes at their last check.
     pub async fn mixed_keys_warning(&self, context: &CallContext) -> Option<String> {
         let state = self.node.controller();

@@ -1,7 +1,11 @@
-//! The calls that can move a topic's keys: more partitions, and another partitioner. Each first asks what relies on their places.
+//! The calls that can move a topic's keys, or make it rely on their places: more partitions, another partitioner, and compaction.
 
 use crate::{
-    controller::{assignment::Assignments, settings::PARTITIONER},
+    controller::{
+        TopicRecord,
+        assignment::Assignments,
+        settings::{CLEANUP_POLICY, COMPACTION, PARTITIONER, TopicSettings},
+    },
     core::{Core, queues::moved_keys::Grower},
     failure::{Failure, Subreason},
     request::context::CallContext,
@@ -44,7 +48,7 @@ impl Core {
         request: v1::UpdateTopicRequest,
         context: &CallContext,
     ) -> Result<v1::UpdateTopicResponse, Failure> {
-        let broken = Box::pin(self.broken_by_partitioner(request.clone(), context)).await?;
+        let broken = Box::pin(self.broken_by_change(request.clone(), context)).await?;
         if !broken.is_empty() && !request.move_keys {
             return Err(Subreason::ConfirmationRequired.failure(format!(
                 "{}. To accept that, pass --move-keys to `imprint topic alter` or `apply` (move_keys in gRPC)",
@@ -68,31 +72,45 @@ impl Core {
             ..Default::default()
         };
         let mut response = self.admin.preview_topic_update(request, context).await?;
-        let broken = Box::pin(self.broken_by_partitioner(change, context)).await?;
+        let broken = Box::pin(self.broken_by_change(change, context)).await?;
         response.warnings.extend(broken);
         Ok(response)
     }
 
-    /// What breaks if the change names another hash than the one that placed the stored keys.
-    async fn broken_by_partitioner(
+    /// What breaks if the change names another hash than the one that placed the stored keys, or compacts keys that have moved.
+    async fn broken_by_change(
         &self,
         request: v1::UpdateTopicRequest,
         context: &CallContext,
     ) -> Result<Vec<String>, Failure> {
-        let mut names = request.set.keys();
-        if !names.any(|name| name.eq_ignore_ascii_case(PARTITIONER.name)) {
+        let is_accepted = request.move_keys;
+        let update = self.admin.update_command(request, context).await?;
+        let mut names = update.set.keys().chain(&update.unset);
+        let may_compact = |name: &String| [CLEANUP_POLICY.name, COMPACTION.name].contains(&&**name);
+        if !names.any(|name| name == PARTITIONER.name || (may_compact(name) && !is_accepted)) {
             return Ok(Vec::new());
         }
-        let update = self.admin.update_command(request, context).await?;
         self.node.check_formed()?;
         self.router.catch_up_with_controller(context).await?;
         let (before, after) = self.admin.try_update(update)?;
-        let is_new = |hash: &&str| before.partitioner() != Some(hash) && after.partitions.len() > 1;
-        match after.partitioner().filter(is_new) {
-            Some(hash) if !self.fetch.placed_every_key(hash, &before).await => {
-                Ok(self.queues.broken_by_partitioner(&after, context).await)
-            }
-            _ => Ok(Vec::new()),
+        if after.partitions.len() < 2 {
+            return Ok(Vec::new());
         }
+        if let Some(hash) = after.partitioner()
+            && before.partitioner() != Some(hash)
+            && !self.fetch.placed_every_key(hash, &before).await
+        {
+            return Ok(self.queues.broken_by_partitioner(&after, context).await);
+        }
+        let compacts = |topic: &TopicRecord| TopicSettings::of(&topic.settings).is_compacted();
+        if compacts(&before) || !compacts(&after) || !self.fetch.may_have_split_keys(&before).await
+        {
+            return Ok(Vec::new());
+        }
+        Ok(vec![format!(
+            "no one hash is known to have placed all keys of topic {:?}, as after it gained partitions, so compaction may keep a \
+             key's old value in another partition, even after a tombstone",
+            after.name
+        )])
     }
 }

@@ -10,6 +10,7 @@ use crate::{
             MAX_ACLS_PER_USER, MAX_LABEL_BYTES, TokenRecord, Users, check_name, check_user, is_sso,
         },
     },
+    config::keys,
     controller::{
         mutation::Mutation,
         users::{ChangeAcls, DeleteUser, PutToken, PutUser},
@@ -62,6 +63,16 @@ impl UserAdmin {
             // An older node would take a certificate with this common name for the user.
             self.node.check_formed()?;
             Box::pin(self.control.need_feature(KAFKA_ACCESS, context)).await?;
+        }
+        if !request.reuse_name && self.node.settings.get(keys::TLS_CA).is_some() {
+            self.current(context).await?;
+            if self.node.controller().was_user(&request.name) {
+                return Err(Subreason::ConfirmationRequired.failure(format!(
+                    "{:?} is the name of a deleted user, whose client certificates would log in as the new one. Choose another \
+                     name, or revoke them and pass --reuse-name (reuse_name in gRPC)",
+                    request.name
+                )));
+            }
         }
         let put = PutUser {
             password: self.hash(&request.name, request.password).await?,

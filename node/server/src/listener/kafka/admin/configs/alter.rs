@@ -9,7 +9,7 @@ use crate::{
         deleting::can_delete,
         mutation::Mutation,
         protection,
-        settings::{Change, PROTECTED, Settings, with_units},
+        settings::{Change, PARTITIONER, PROTECTED, Settings, with_units},
     },
     core::configs::GroupConfigs,
     failure::Failure,
@@ -305,12 +305,13 @@ impl<'a> Alter<'a> {
             change = clear;
         }
         // Kafka's tools can give neither a unit nor a confirmation.
+        let move_keys = !change.set.contains_key(PARTITIONER.name);
         let update = v1::UpdateTopicRequest {
             name: name.to_owned(),
             set: with_units(&change.set),
             unset: change.unset,
             accept_deletion: true,
-            move_keys: false,
+            move_keys,
         };
         match self.validate_only {
             true => core

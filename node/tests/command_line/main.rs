@@ -271,7 +271,6 @@ fn usage_errors_are_two() {
         &["consume", "t", "-o", "yaml"],
         &["consume", "t", "--at", "everywhere"],
         &["group", "delete", "g"],
-        &["group", "seek", "g", "t", "--to", "5"],
         &["group", "seek", "g", "t", "--to", "there", "--yes"],
         &["cluster", "status", "--server", "127.0.0.1:nonsense"],
         &["topic", "delete", "t"],

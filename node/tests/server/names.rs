@@ -116,10 +116,11 @@ async fn names_that_do_not_resolve_are_waited_for_and_a_stranger_at_an_old_addre
     running.shutdown().await;
     let mut other = imprint_node::dev::configs(&data.path().join("other"), &ports[2..3]);
     other[0].node_id = NodeId(3);
-    let stranger = super::nodes::start(other).await;
+    // It is never ready: an empty cluster of one refuses clients while another expects a member at its address.
+    let stranger = start(other.remove(0), &Names::default()).await;
     let failures = "imprint_rpc_connect_failures_total{peer=\"3\"}";
     eventually!("both sides refuse each other", {
-        let strangers = metric(&stranger.nodes[0], "imprint_rpc_strangers_total").await;
+        let strangers = metric(&stranger, "imprint_rpc_strangers_total").await;
         let refusals = (strangers, metric(&nodes[0], failures).await);
         let is_missed = !whole(&nodes[0]) && !whole(&nodes[1]);
         eventually::check((refusals, is_missed), |_| {

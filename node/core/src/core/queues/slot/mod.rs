@@ -41,6 +41,7 @@ impl Delay {
     }
 }
 
+#[allow(clippy::large_enum_variant, reason = "nearly every view is present")]
 pub(super) enum View {
     Unknown,
     Absent,

@@ -31,6 +31,8 @@ x-node: &node
 x-environment: &environment
   IMPRINT_SEEDS: imprint-1:7461,imprint-2:7461,imprint-3:7461
   IMPRINT_DATA_DIR: /data
+  # Open to all who reach a node: the other containers of this network, and the users of this machine.
+  IMPRINT_AUTH_REQUIRED: "false"
   IMPRINT_LISTEN_CLIENT: 0.0.0.0:7460
   IMPRINT_LISTEN_PEER: 0.0.0.0:7461
   IMPRINT_LISTEN_HTTP: 0.0.0.0:7462

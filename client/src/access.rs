@@ -45,6 +45,21 @@ impl Access {
             .map(drop)
     }
 
+    /// Sets a new password, and keeps the old one valid for a while.
+    ///
+    /// # Errors
+    /// `USER_NOT_FOUND`, `FEATURE_INACTIVE` before logical version 9, or one of the [common errors](ClientError#common-errors).
+    /// If the outcome is unknown, the password may have changed.
+    pub async fn rotate_password(
+        &self,
+        request: v1::RotatePasswordRequest,
+    ) -> Result<(), ClientError> {
+        self.client
+            .ask_with(request, Policy::once())
+            .await
+            .map(drop)
+    }
+
     /// Deletes a user with their tokens and ACLs.
     ///
     /// # Errors

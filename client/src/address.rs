@@ -19,6 +19,15 @@ pub enum ConnectError {
         /// The rejected address.
         address: String,
     },
+    /// Credentials would cross the network in the clear.
+    #[error(
+        "credentials are not sent to {address} without TLS; to accept that they can be read on the way, pass --allow-plaintext-login \
+         (Security::allowing_plaintext in Rust)"
+    )]
+    PlaintextLogin {
+        /// The server beyond loopback.
+        address: String,
+    },
 }
 
 fn bracket_hint(address: &str) -> &'static str {

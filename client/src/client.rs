@@ -128,8 +128,8 @@ impl Client {
     /// As [`Client::connect`], with TLS and credentials. With TLS, a server may also be written `https://host:port`.
     ///
     /// # Errors
-    /// [`ConnectError`] if `servers` is empty or an address is malformed. Bad certificates or credentials fail the first call
-    /// instead.
+    /// [`ConnectError`] if `servers` is empty, an address is malformed, or credentials would cross the network without TLS. Bad
+    /// certificates or credentials fail the first call instead.
     pub fn connect_secure<S: AsRef<str>>(
         servers: &[S],
         options: ClientOptions,
@@ -163,9 +163,13 @@ impl Client {
         security: Security,
         dial: Arc<dyn Dial>,
     ) -> Result<Client, ConnectError> {
-        let (servers, dial) = match security.tls {
+        let (servers, dial) = match security.tls.clone() {
             Some(tls) => (address::parse_tls_list(servers)?, tls.over(dial, &options)),
-            None => (address::parse_list(servers)?, dial),
+            None => {
+                let servers = address::parse_list(servers)?;
+                let dial = security.guard(&servers, dial)?;
+                (servers, dial)
+            }
         };
         let routes = Routes::new(servers.clone(), options.ambient.random_u64());
         let pool = Arc::new(Pool::new(dial, options.clone(), security.credentials));

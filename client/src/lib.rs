@@ -117,6 +117,8 @@ pub use producer::{
 pub use producer::{TransactionOptions, TransactionalProducer};
 pub use queue::{AckError, Job, Queues, Verdict, Worker, WorkerOptions};
 pub use schemas::Schemas;
+#[doc(hidden)]
+pub use security::check_loopback;
 pub use security::{Credentials, Security, Tls};
 pub use tls::TlsError;
 pub use trace::{BadTraceparent, TRACEPARENT_HEADER, TRACESTATE_HEADER, TraceContext, TraceSource};

@@ -130,6 +130,26 @@ impl Admin {
         self.client.ask(request).await
     }
 
+    /// The settings that belong to the cluster.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
+    pub async fn cluster_config(&self) -> Result<v1::ClusterConfig, ClientError> {
+        self.client.ask(v1::GetClusterConfigRequest {}).await
+    }
+
+    /// Changes settings of the cluster, and returns those.
+    ///
+    /// # Errors
+    /// `CONFIRMATION_REQUIRED` for a change that may delete or expose data, `INVALID_ARGUMENT`, or one of the [common
+    /// errors](ClientError#common-errors). Repeating the call is safe.
+    pub async fn update_cluster_config(
+        &self,
+        request: v1::UpdateClusterConfigRequest,
+    ) -> Result<v1::ClusterConfig, ClientError> {
+        self.client.ask(request).await
+    }
+
     /// The replica moves that would even out nodes and racks. Nothing is changed.
     ///
     /// # Errors

@@ -1,5 +1,6 @@
 //! TLS and credentials of a client.
 
+use crate::address::ConnectError;
 use crate::ambient::Ambient;
 use crate::dial::{BoxStream, Dial};
 use crate::options::ClientOptions;
@@ -11,6 +12,7 @@ use rustls::pki_types::UnixTime;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, RootCertStore};
+use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, RefUnwindSafe};
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +38,7 @@ use tonic::codegen::http::HeaderValue;
 pub struct Security {
     pub(crate) tls: Option<Tls>,
     pub(crate) credentials: Option<Credentials>,
+    allows_plaintext: bool,
 }
 
 impl Security {
@@ -46,11 +49,58 @@ impl Security {
         self
     }
 
-    /// Sends these with every call. They take precedence over a client certificate. Without TLS they travel in the clear.
+    /// Sends these with every call. They take precedence over a client certificate. Without TLS they are sent only to
+    /// loopback addresses, unless [`Security::allowing_plaintext`] is called too.
     #[must_use]
     pub fn with_credentials(mut self, credentials: Credentials) -> Security {
         self.credentials = Some(credentials);
         self
+    }
+
+    /// Lets credentials cross the network without TLS, where anyone on the way can read them.
+    #[must_use]
+    pub fn allowing_plaintext(mut self) -> Security {
+        self.allows_plaintext = true;
+        self
+    }
+
+    /// Refuses the servers to which the credentials must not go, and returns a `dial` that does so for the nodes that they name.
+    pub(crate) fn guard(
+        &self,
+        servers: &[Arc<str>],
+        dial: Arc<dyn Dial>,
+    ) -> Result<Arc<dyn Dial>, ConnectError> {
+        if self.credentials.is_none() || self.allows_plaintext {
+            return Ok(dial);
+        }
+        servers
+            .iter()
+            .try_for_each(|server| check_loopback(server))?;
+        Ok(Arc::new(LoopbackDial(dial)))
+    }
+}
+
+/// Refuses an address beyond loopback for credentials without TLS. Not part of the stable API.
+#[doc(hidden)]
+pub fn check_loopback(address: &str) -> Result<(), ConnectError> {
+    let is_local = |socket: SocketAddr| socket.ip().to_canonical().is_loopback();
+    match address.starts_with("localhost:") || address.parse().is_ok_and(is_local) {
+        true => Ok(()),
+        false => Err(ConnectError::PlaintextLogin {
+            address: address.to_owned(),
+        }),
+    }
+}
+
+#[derive(Debug)]
+struct LoopbackDial(Arc<dyn Dial>);
+
+impl Dial for LoopbackDial {
+    fn dial(&self, address: &str) -> BoxFuture<'static, io::Result<BoxStream>> {
+        match check_loopback(address) {
+            Ok(()) => self.0.dial(address),
+            Err(error) => Box::pin(std::future::ready(Err(io::Error::other(error)))),
+        }
     }
 }
 
@@ -262,6 +312,38 @@ impl Dial for TlsDial {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn credentials_without_tls_go_neither_to_a_server_nor_to_a_leader_beyond_loopback() {
+        #[derive(Debug)]
+        struct Refusing;
+        impl Dial for Refusing {
+            fn dial(&self, _: &str) -> BoxFuture<'static, io::Result<BoxStream>> {
+                Box::pin(async { Err(io::Error::other("dialled")) })
+            }
+        }
+        let login = Security::default().with_credentials(Credentials::token("secret"));
+        assert!(
+            login
+                .guard(&["node1:7460".into()], Arc::new(Refusing))
+                .is_err()
+        );
+        let allowed = login.clone().allowing_plaintext();
+        for (security, address, is_dialled) in [
+            (&login, "localhost:1", true),
+            (&login, "[::1]:1", true),
+            (&login, "localhost.example.com:1", false),
+            (&login, "192.0.2.1:1", false),
+            (&allowed, "192.0.2.1:1", true),
+            (&Security::default(), "192.0.2.1:1", true),
+        ] {
+            let dial = security
+                .guard(&["127.0.0.1:1".into()], Arc::new(Refusing))
+                .unwrap();
+            let error = dial.dial(address).await.err().unwrap();
+            assert_eq!(error.to_string() == "dialled", is_dialled, "{address}");
+        }
+    }
 
     #[test]
     fn credentials_become_a_header_that_debug_hides() {

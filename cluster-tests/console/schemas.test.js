@@ -122,6 +122,23 @@ test("a message is encoded with its topic's subject, after a check", async (page
   assert.equal(await cluster.run("consume orders --from 3 -e --decode"), '{"city":"Bern","total":1,"note":""}');
 });
 
+test("the cluster's settings change after a review that names the risk", async (page) => {
+  await open(page, "settings");
+  await press(page, "Change settings");
+  await fill(page, { settings: "groups.forget_after=soon" });
+  await press(page, "Review");
+  await see(page.getByRole("alert"), "soon");
+  await fill(page, { settings: "groups.forget_after=2d" });
+  await press(page, "Review");
+  await see(page.locator(".review"), "→ 2d");
+  await see(page.locator(".review"), "offsets");
+  await review(page, "change-cluster-settings");
+  await press(page, "Confirm");
+  await see(page, "Changed the settings");
+  await isAudited(/UpdateClusterConfig.*groups\.forget_after/);
+  assert.match(await cluster.run("cluster config get groups.forget_after"), /2d +command/);
+});
+
 test("settings, groups and topics change only after saying what is deleted", async (page) => {
   await open(page, "groups/idle");
   await press(page, "Delete group");

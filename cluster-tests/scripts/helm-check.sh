@@ -31,8 +31,9 @@ blocks "$ROOT/docs/kubernetes.md" topics >"$work/topics.yml"
 blocks "$ROOT/docs/kubernetes.md" gateway >"$work/gateway.yml"
 ALL=(-f "$work/secure.yml" -f "$work/operate.yml" -f "$work/topics.yml" -f "$work/all.yml")
 
-render() { helm template log "$CHART" --kube-version 1.28.0 --set image.repository=imprint "$@"; }
-all() { render "${ALL[@]}" "$@"; }
+bare() { helm template log "$CHART" --kube-version 1.28.0 --set image.repository=imprint "$@"; }
+render() { bare --set insecure=true "$@"; }
+all() { bare "${ALL[@]}" "$@"; }
 lint() { helm lint --strict --kube-version 1.28.0 "$CHART" --set image.repository=imprint "$@"; }
 pod_template() { all --set "replicas=$1" -s templates/nodes.yaml | sed -n '/^  template:/,$p' | grep .; }
 same_pods() { pod_template 3 >"$work/three" && pod_template 5 | diff "$work/three" -; }
@@ -40,7 +41,7 @@ lacks() { "${@:2}" >"$work/got" && ! grep -F -- "$1" "$work/got"; }
 gateway() { all -f "$work/gateway.yml" "$@"; }
 packaged() { helm package "$CHART" -d "$work" && CHART=$work/imprint-$(version).tgz all; }
 
-check "the defaults pass the lint" lint
+check "the defaults pass the lint" lint --set insecure=true
 check "all options pass the lint" lint "${ALL[@]}"
 check "the default tag is the product's version" prints "imprint:$(version)" render
 check "a tag may be a number" prints imprint:20270101 all
@@ -71,6 +72,12 @@ check "the topics' job keeps its log" lacks hook-succeeded all -s templates/topi
 check "the topics' job logs in with TLS" prints IMPRINT_CLIENT_CA all -s templates/topics.yaml
 check "the packaged chart has the alerts" prints 'alert: ImprintClusterDown' packaged
 
+check "an open cluster needs a choice" fails_with insecure=true bare
+check "so do logins without TLS" fails_with insecure=true bare --set auth.adminSecret=admin
+check "and TLS without logins" fails_with insecure=true bare --set tls.secret=tls
+check "the nodes are told of that choice" prints '"IMPRINT_AUTH_REQUIRED", value: "false"' render
+check "and of that of logins without TLS" prints '"IMPRINT_TLS_PEER", value: "off"' render --set auth.adminSecret=admin
+check "jobs then send their password" prints IMPRINT_ALLOW_PLAINTEXT_LOGIN render --set auth.adminSecret=admin
 check "the image is required" fails_with image.repository render --set image.repository=
 check "a misspelt value is refused" fails_with replica render --set replica=5
 check "the seeds are the chart's" fails_with 'must not set seeds' render --set settings.seeds=a:1

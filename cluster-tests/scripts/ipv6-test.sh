@@ -59,15 +59,24 @@ development() {
   stop_last
   start ipv4 ip netns exec node2 "$IMPRINT" dev --data ipv4 --nodes 1 --advertise-host 192.0.2.2
   check "dev starts with an IPv4 address" is_ready ipv4
-  check "it does not listen on IPv6" prints 0.0.0.0:7460 ip netns exec node2 ss -Hltn 'sport = 7460'
+  check "it listens on that address and on loopback" listens_on 7460 '192.0.2.2:7460 [::1]:7460'
+  check "so does its Kafka port" listens_on 9092 '192.0.2.2:9092 [::1]:9092'
+  stop_last
+  start nat ip netns exec node2 "$IMPRINT" dev --data nat --nodes 1 --advertise-host 198.51.100.1
+  check "dev starts with the address of a NAT" is_ready nat
+  check "it listens on all of IPv4, and not on IPv6" listens_on 7460 0.0.0.0:7460
   stop_last
 }
+
+# listens_on PORT ADDRESSES: in node 2's namespace.
+listens_on() { [[ $(ip netns exec node2 ss -Hltn "sport = $1" | awk '{ print $4 }' | LC_ALL=C sort | xargs) == "$2" ]]; }
 
 # node ID HOST KAFKA_HOST FLAG...: advertises HOST, and listens for Kafka and the registry on KAFKA_HOST.
 node() {
   start "node$1" ip netns exec "node$1" "$IMPRINT" serve --node-id "$1" --data-dir "node$1" --seeds "$SEEDS" \
     --advertise-client "$2:7460" --advertise-peer "$2:7461" --set "kafka.listeners=$3:9092@$2:9092" --set "listen.registry=$3:8081" \
-    --set "tls.cert=certs/node-$1.crt" --set "tls.key=certs/node-$1.key" --set tls.ca=certs/ca.crt --set storage.disk_reserve=0 "${@:4}"
+    --set "tls.cert=certs/node-$1.crt" --set "tls.key=certs/node-$1.key" --set tls.ca=certs/ca.crt --set storage.disk_reserve=0 \
+    --set auth.required=false "${@:4}"
 }
 
 admin() { imprint --server '[fd00::1]' --tls-ca certs/ca.crt "$@"; }
@@ -86,6 +95,7 @@ cluster() {
   node 2 node2 0.0.0.0
   node 3 node3 '[::]' --listen-client '[::]:7460' --listen-peer '[::]:7461'
   check "a cluster forms from an address and names" admin cluster wait-ready
+  check "node 2 listens only where it advertises" listens_on 7461 '[::1]:7461 [fd00::2]:7461'
   check "a topic is created" admin topic create numbers -p 3
   check "Kafka's metadata has an address without brackets" prints '"name":"fd00::1:9092"' kafka -L -J
   check "a Kafka client produces" kafka -P -t numbers -X sticky.partitioning.linger.ms=0 -l <(seq 100)

@@ -42,7 +42,7 @@ plaintext() {
   check "the chart is uninstalled" uninstall
   export_released "$work/released" "${RELEASES[0]}"
   check "the last release's chart is installed" helm install imprint "$work/released/$CHART" --set "image.repository=$REPOSITORY,image.tag=$TAG" --wait
-  check "it is upgraded to this one, with topics" upgrade --wait -f <(blocks docs/kubernetes.md topics)
+  check "it is upgraded to this one, with topics" upgrade --wait --set insecure=true -f <(blocks docs/kubernetes.md topics)
   check "they exist" has_topic orders 6
   check "the message is still there" prints hello kubectl exec imprint-3 -- imprint consume greetings --exit-at-end
   check "the chart is uninstalled" uninstall

@@ -49,7 +49,7 @@ main() {
   check "publishing can be repeated" publish
   check "one tag has both architectures" prints '["linux/amd64","linux/arm64"]' platforms
   check "the published chart takes the image by one value" prints "image: \"$CLUSTER_IMAGE\"" \
-    helm template log "oci://$REPOSITORY/charts/imprint" --version "$VERSION" --plain-http --kube-version 1.28.0 --set "image.repository=$REPOSITORY"
+    helm template log "oci://$REPOSITORY/charts/imprint" --version "$VERSION" --plain-http --kube-version 1.28.0 --set "image.repository=$REPOSITORY,insecure=true"
   check "the engine forgets all images" docker image prune --all --force
   check "it has none" has_images ''
 

@@ -15,7 +15,7 @@ import { mirrorsPage } from "./pages/mirrors.js";
 import { overviewPage } from "./pages/overview.js";
 import { schemasPage, subjectPage } from "./pages/schemas.js";
 import { searchPage } from "./pages/search.js";
-import { nodePage, topicSettingsPage } from "./pages/settings.js";
+import { clusterSettingsPage, nodePage, topicSettingsPage } from "./pages/settings.js";
 import { signInPage } from "./pages/sign-in.js";
 import { topicPage } from "./pages/topic.js";
 import { topicsPage } from "./pages/topics.js";
@@ -32,6 +32,7 @@ const SECTIONS = {
   Transactions: route("transactions"),
   Mirrors: route("mirrors"),
   Access: route("access"),
+  Settings: route("settings"),
 };
 
 let currentSession = new AbortController();
@@ -125,6 +126,7 @@ function pageAt([section, name, tab], query, context) {
     return name ? [name, transactionPage(context, name)] : ["Transactions", transactionsPage(context)];
   if (section === "mirrors") return ["Mirrors", mirrorsPage(context)];
   if (section === "nodes" && name) return [`Node ${name}`, nodePage(context, name)];
+  if (section === "settings") return ["Cluster settings", clusterSettingsPage(context)];
   if (section === "access") return ["Users and rights", accessPage(context)];
   return ["Not found", () => empty("No such page", h("a", { href: route() }, "Go to the overview"))];
 }

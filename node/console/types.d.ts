@@ -12,6 +12,7 @@ export interface Responses {
   /** A partition has either its offsets or a problem. */
   "search-range": { partition: number; from?: string; until?: string; problem?: string }[];
   node: { not_ready: string; settings: NodeSetting[] };
+  "cluster-config": ClusterConfig & { may_configure: boolean };
   transactions: { transactions: Transaction[]; next: string };
   transaction: Transaction;
   mirrors: Link[];
@@ -39,6 +40,7 @@ export interface Posts {
   "reset-group": Reset[];
   /** What the new settings delete, if it is a dry run. */
   "update-topic": { deletes: string[]; deletes_stored: boolean };
+  "update-cluster-config": ClusterConfig;
   "delete-topic": object;
   "delete-group": object;
   grant: object;
@@ -339,6 +341,23 @@ export interface NodeSetting {
   value: string;
   /** Empty for a default. */
   origin: string;
+  meaning: string;
+}
+
+export interface ClusterConfig {
+  settings: ClusterSetting[];
+  /** What a change may delete or expose. */
+  risks: string[];
+  may_be_stale: boolean;
+}
+
+export interface ClusterSetting {
+  name: string;
+  kafka: string | null;
+  value: string;
+  source: "command" | "nodes" | "default" | "earlier" | "highest" | "node";
+  /** By node id; empty if all have `value`. */
+  node_values: Record<string, string>;
   meaning: string;
 }
 

@@ -190,13 +190,16 @@ async fn each_credential_works_until_revoked_and_no_secret_is_logged_or_stored()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_checks_a_forwarded_request_again() {
     let fixed_leaders = ("IMPRINT_BALANCE_LEADERS", "false");
-    let mut cluster = Cluster::start_tls(&[REQUIRED, fixed_leaders]).await;
+    // From version 9 on all nodes have the same admins.
+    let version = ("IMPRINT_CLUSTER_MAX_VERSION", "8");
+    let mut cluster = Cluster::start_tls(&[REQUIRED, fixed_leaders, version]).await;
     create_app(&cluster);
     let lenient = cluster.follower_of("other").await;
     cluster.stop(lenient);
     cluster.set(&[
         REQUIRED,
         fixed_leaders,
+        version,
         ("IMPRINT_AUTH_ADMINS", "admin, app"),
     ]);
     cluster.start_node(lenient);

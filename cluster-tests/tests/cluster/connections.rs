@@ -75,7 +75,7 @@ async fn idle_connections_leave_descriptors_for_storage_and_probes() {
     assert!(page.contains("200 OK"), "{page}");
     let log = cluster.log_of(leader);
     assert!(
-        log.contains("limits.max_connections is reached") && !log.contains("Too many open files"),
+        log.contains("its share of limits.max_connections") && !log.contains("Too many open files"),
         "{log}"
     );
     assert!(cluster.is_running(leader));
@@ -120,8 +120,17 @@ async fn a_node_warns_before_its_connections_are_used_up_and_keeps_those_it_has(
 
 /// Opens Kafka connections to node 1 until it has `limit`.
 async fn fill_with_connections(cluster: &Cluster, limit: usize) {
+    // No one address gets them all.
+    let host = std::cell::Cell::new(0);
     let connect = async || {
-        let connected = TcpStream::connect(cluster.kafka_address(1)).await;
+        let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+        host.set(1 - host.get());
+        socket
+            .bind(([127, 0, 0, 2 + host.get()], 0).into())
+            .expect("loopback");
+        let connected = socket
+            .connect(cluster.kafka_address(1).parse().expect("an address"))
+            .await;
         let mut connection = connected.expect("connected");
         answers(&mut connection).await.then_some(connection)
     };

@@ -9,6 +9,7 @@ mod access;
 mod audit;
 mod backup;
 mod chaos;
+mod cluster_settings;
 mod connections;
 mod disk_faults;
 mod disk_full;

@@ -3,6 +3,7 @@
 mod forwarded;
 mod indexes;
 mod offline;
+mod settings;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

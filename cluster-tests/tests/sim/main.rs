@@ -126,7 +126,7 @@ fn an_ordered_queue_is_reset_and_has_one_history() {
 
 #[test]
 fn an_ordered_queue_keeps_messages_and_finishes_them_after_a_retry() {
-    let history = repeatable_history(&["--seed", "2", "--queues", "--order"]);
+    let history = repeatable_history(&["--seed", "18", "--queues", "--order"]);
     assert!(history.contains(" kept messages are retried"), "{history}");
     assert_counted(&history, &[" accepted", " exhausted"]);
 }

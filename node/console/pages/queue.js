@@ -80,8 +80,12 @@ export function queueView(history, name) {
       trimmed > 0 && notice("warning", `${plural(trimmed, "unfinished message")} removed by retention or a trim.`),
       warnings.length > 0 && notice("warning", warnings.slice(0, MAX_WARNINGS).join(" ")),
       kept > 0 &&
-        notice("warning", `${plural(kept, "message")} kept after too many failed deliveries. "imprint group retry" delivers them again.`),
-      dropped > 0 && notice("warning", `${plural(dropped, "message")} dropped at the delivery limit, or removed from the topic while kept.`),
+        notice(
+          "warning",
+          `${plural(kept, "message")} kept after too many failed deliveries. "imprint group retry" delivers them again.`,
+        ),
+      dropped > 0 &&
+        notice("warning", `${plural(dropped, "message")} dropped at the delivery limit, or removed from the topic while kept.`),
       unknown > 0 && notice("warning", `The backlog of ${plural(unknown, "unavailable partition")} is unknown.`),
       stuck && notice("warning", `Dead letters cannot be written: ${stuck.dead_letter_error}`),
       stats({
@@ -119,7 +123,14 @@ function settings({ settings }) {
       ["Delay", delay_ms ? duration(delay_ms) : "None"],
       ["Order", ordered ? "By key" : "None"],
       ["In flight per partition", integer(max_in_flight)],
-      ["Dead letters", dead_letter_topic ? link("topics", dead_letter_topic) : drops_exhausted ? "Dropped" : "None; exhausted messages are kept, rejected ones dropped"],
+      [
+        "Dead letters",
+        dead_letter_topic
+          ? link("topics", dead_letter_topic)
+          : drops_exhausted
+            ? "Dropped"
+            : "None; exhausted messages are kept, rejected ones dropped",
+      ],
     ]),
   );
 }

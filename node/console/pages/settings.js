@@ -1,13 +1,14 @@
-// The settings in force, of a topic or of a node.
+// The settings in force, of a topic, a node or the cluster.
 
 /** @import { Content } from "../dom.js" */
 /** @import { Context } from "../main.js" */
-/** @import { ClusterNode, NodeSetting, Topic, TopicSetting } from "../types.js" */
+/** @import { ClusterNode, ClusterSetting, NodeSetting, Responses, Topic, TopicSetting } from "../types.js" */
 import { call, Remote } from "../api.js";
 import { h } from "../dom.js";
 import { sentence } from "../format.js";
 import { Table } from "../table.js";
 import { badge, card, code, empty, facts, heading, loaded, notice } from "../widgets.js";
+import { changeClusterAction } from "./change-cluster.js";
 import { changeSettingsAction, deleteTopicAction } from "./change-topic.js";
 import { nodeBadges } from "./overview.js";
 import { topicHeading } from "./topic.js";
@@ -84,6 +85,33 @@ export function nodePage({ cluster, signal }, id) {
     const badges = node && [...nodeBadges(node, details?.controller), badge("neutral", `Version ${node.version}`)];
     return [heading(`Node ${id}`, badges), node && addresses(node), loaded(described, view)];
   };
+}
+
+const SOURCES = {
+  command: "a command",
+  nodes: "all nodes",
+  default: "",
+  earlier: "all nodes, earlier",
+  highest: "the highest of the nodes",
+  node: "this node",
+};
+
+/** @param {Context} context */
+export function clusterSettingsPage(context) {
+  const config = new Remote(() => call("cluster-config", {}, context.signal)).follow(context.signal);
+  const [settings, change] = [settingsCard(), changeClusterAction(context, config)];
+  /** @type {(one: ClusterSetting) => Row} */
+  const row = ({ kafka, source, node_values, ...one }) => {
+    const own = source === "command" ? [] : Object.entries(node_values).map(([id, value]) => `node ${id} has ${value || "none"}`);
+    return { ...one, alias: kafka, origin: [SOURCES[source], ...own].join("; ") };
+  };
+  /** @param {Responses["cluster-config"]} data */
+  const view = (data) => [
+    data.may_be_stale && notice("warning", "This node does not reach the controller, so these may be out of date."),
+    h("div.buttons", {}, change.view(!data.may_configure && "Needs the admin right")),
+    settings(data.settings.map(row)),
+  ];
+  return () => [heading("Cluster settings"), loaded(config, view)];
 }
 
 /** @param {ClusterNode} node */

@@ -61,6 +61,9 @@ podSecurityContext:
   seccompProfile: {type: RuntimeDefault}
 clusterDomain: cluster.local
 
+# Allows a cluster without both tls.secret and auth.adminSecret, in which any pod that reaches the nodes can read and change everything.
+insecure: false
+
 tls:
   # A Secret with tls.crt, tls.key and ca.crt, for all nodes. Turns TLS on.
   secret: ""

@@ -246,7 +246,29 @@ impl SourceConfig {
         };
         config.parse_tls(&file)?;
         config.parse_credentials(&file)?;
+        if file.flag("tls")?.is_none() {
+            config.check_not_in_the_clear()?;
+        }
         Ok(config)
+    }
+
+    /// SCRAM sends no password.
+    fn check_not_in_the_clear(&self) -> Result<(), SourceError> {
+        let sends_password = self
+            .login
+            .as_ref()
+            .is_some_and(|it| it.mechanism == Mechanism::Plain);
+        let sends_secret = sends_password || self.oauth.is_some() || self.token.is_some();
+        match self
+            .servers
+            .iter()
+            .find(|server| imprint_client::check_loopback(server).is_err())
+        {
+            Some(server) if sends_secret && !self.tls => invalid(format!(
+                "its credentials would go to {server} without TLS: set tls = true, or tls = false to accept that"
+            )),
+            _ => Ok(()),
+        }
     }
 
     fn parse_tls(&mut self, file: &SourceFile<'_>) -> Result<(), SourceError> {
@@ -376,7 +398,8 @@ impl SourceConfig {
             )));
         }
         let (tls, dial, options) = (self.tls().map_err(bad_tls)?, seams.dial(), seams.options());
-        let mut security = Security::default();
+        // `parse` has checked that.
+        let mut security = Security::default().allowing_plaintext();
         if let Some(tls) = tls {
             security = security.with_tls(tls);
         }
@@ -421,7 +444,7 @@ mod tests {
 
     #[test]
     fn a_clients_id_and_secret_are_encoded_on_request() {
-        let file = "kafka = 'a:1'\nmechanism = 'OAUTHBEARER'\ntoken_url = 'u'\nclient_id = 'a:b'\nclient_secret = 'c+d %é-'";
+        let file = "kafka = 'a:1'\ntls = false\nmechanism = 'OAUTHBEARER'\ntoken_url = 'u'\nclient_id = 'a:b'\nclient_secret = 'c+d %é-'";
         for (option, expected) in [
             ("", ["a:b", "c+d %é-"]),
             ("urlencode = true", ["a%3Ab", "c%2Bd%20%25%C3%A9-"]),
@@ -438,8 +461,9 @@ mod tests {
     fn an_error_names_the_mistake_and_no_secret() {
         let bearer = |rest: &str| format!("kafka = 'a:1'\nmechanism = 'oauthbearer'\n{rest}");
         let from_file = |rest: &str| bearer(&format!("token_file = 'jwt'\n{rest}"));
-        assert!(parse(&from_file("")).unwrap().has_credentials());
+        assert!(parse(&from_file("tls = false")).unwrap().has_credentials());
         for (text, says) in [
+            (&*from_file(""), "without TLS"),
             ("kafka = 'a:1'\npassword = s3cret", "line 2"),
             (
                 "kafka = 'a:1'\nuser = 'u'\npassword = 53",
@@ -454,6 +478,7 @@ mod tests {
                 "GSSAPI",
             ),
             ("kafka = 'u:s3cret@a:1'", "credentials belong"),
+            ("imprint = 'a:1'\ntoken = 's3cret'", "tls = false"),
             ("kafka = 'a'", "HOST:PORT"),
             ("kafka = 'a:1'\nimprint = 'a:1'", "either"),
             ("kafka = 'a:1'\ntoken = 's3cret'", "Imprint source"),

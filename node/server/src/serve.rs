@@ -20,8 +20,8 @@ use crate::{
     formation::FormationError,
     logging::{self, ExitOnPanic},
     node::{Node, NodeError, RunningNode, Seams, StorageError},
-    support::btree,
-    tasks::disk_monitor::StuckWatch,
+    support::{btree, private_file},
+    tasks::{cluster_settings, disk_monitor::StuckWatch},
     tls::LoadError,
 };
 use imprint_raft::{
@@ -33,6 +33,7 @@ use imprint_raft::{
 use std::{
     fmt,
     io::{self, Write},
+    path::Path,
     process::ExitCode,
     sync::Arc,
     time::Duration,
@@ -80,6 +81,14 @@ pub fn run(args: ServeArgs) -> ExitCode {
         return print_config(&config::print(&config, &written));
     }
     let settings = config::Settings::of(&written);
+    if let Err(problem) = config::check_exposure(&config, &with_saved_logins(&config, &settings)) {
+        say(problem);
+        return ExitCode::from(EXIT_CONFIG);
+    }
+    if let Err(error) = keep_private(&config.data_dir) {
+        say(error);
+        return ExitCode::from(EXIT_DATA_DIR);
+    }
     match crate::support::runtime::for_node(settings.get(keys::WORKER_THREADS)) {
         Ok(runtime) => {
             let exit_on_panic = ExitOnPanic::install();
@@ -94,6 +103,31 @@ pub fn run(args: ServeArgs) -> ExitCode {
             ExitCode::from(EXIT_FAILED)
         }
     }
+}
+
+/// The node's settings, with `auth.required` if its cluster had that when it last ran.
+fn with_saved_logins(config: &NodeConfig, settings: &config::Settings) -> config::Settings {
+    let (saved, path) = (
+        cluster_settings::load(&RealDisk, &config.data_dir),
+        keys::AUTH_REQUIRED.path,
+    );
+    let own = settings.get(keys::AUTH_REQUIRED).to_string();
+    match saved
+        .zip(keys::find(path))
+        .map(|(all, key)| all.value(key, config.node_id, &own).0)
+    {
+        Some(value) if value == "true" => settings.with(path, value),
+        _ => settings.clone(),
+    }
+}
+
+/// Keeps other users of the machine from all that the process writes, and from a data directory that exists.
+pub(crate) fn keep_private(data_dir: &Path) -> Result<(), String> {
+    private_file::withhold(private_file::OTHERS);
+    let closed = private_file::close_to_others(data_dir);
+    closed.map_err(|error| {
+        format!("other users can read the data directory, and that can't be changed: {error}")
+    })
 }
 
 /// `eprintln!` that does not panic when standard error is closed.

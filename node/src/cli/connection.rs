@@ -12,7 +12,6 @@ use imprint_node_state::support::contexts::{Profile, Store};
 use imprint_node_state::support::private_file;
 use parking_lot::Mutex;
 use std::io::{self, IsTerminal};
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -47,6 +46,9 @@ pub struct ConnectionArgs {
     /// Log in with the API token or JWT in this file [default: the value of IMPRINT_TOKEN]
     #[arg(long = "token-file", global = true, value_name = "FILE")]
     login_token_file: Option<PathBuf>,
+    /// Send a password or token beyond loopback without TLS, where others can read it [env: IMPRINT_ALLOW_PLAINTEXT_LOGIN=true]
+    #[arg(long, global = true)]
+    allow_plaintext_login: bool,
     /// Where the value of `--server` came from.
     #[arg(skip)]
     pub server_source: Option<ValueSource>,
@@ -170,6 +172,7 @@ pub fn from_flags(global: &GlobalArgs) -> Result<Profile, CliError> {
             .map(secret)
             .transpose()?,
         token: args.login_token_file.as_deref().map(secret).transpose()?,
+        allow_plaintext_login: args.allow_plaintext_login,
         temporary: false,
     })
 }
@@ -184,6 +187,8 @@ fn from_environment(global: &GlobalArgs) -> Profile {
         user: variable("IMPRINT_USER"),
         password: variable("IMPRINT_PASSWORD"),
         token: variable("IMPRINT_TOKEN"),
+        allow_plaintext_login: variable("IMPRINT_ALLOW_PLAINTEXT_LOGIN")
+            .is_some_and(|it| it == "true" || it == "1"),
         temporary: false,
     }
 }
@@ -210,21 +215,23 @@ pub fn check(profile: &Profile) -> Result<Security, CliError> {
     if profile.uses_tls() {
         security = security.with_tls(reloading_tls(profile)?);
     }
-    let client =
-        Client::connect_secure(&profile.servers, ClientOptions::default(), security.clone())?;
+    if profile.allow_plaintext_login {
+        security = security.allowing_plaintext();
+    }
     let credentials = match (&profile.user, &profile.password, &profile.token) {
         (Some(_), _, Some(_)) => return Err(usage("give either a user or a token, not both")),
-        (Some(user), Some(password), None) => Credentials::password(user, password),
-        (None, _, Some(token)) => Credentials::token(token),
+        (Some(user), Some(password), None) => Some(Credentials::password(user, password)),
+        (None, _, Some(token)) => Some(Credentials::token(token)),
         (None, Some(_), None) if profile.tls_cert.is_none() => {
             return Err(usage("a password needs --user or IMPRINT_USER"));
         }
-        _ => return Ok(security),
+        _ => None,
     };
-    if !profile.uses_tls() && !client.servers().all(is_loopback) {
-        say("warning: without TLS, credentials cross the network in the clear");
+    if let Some(credentials) = credentials {
+        security = security.with_credentials(credentials);
     }
-    Ok(security.with_credentials(credentials))
+    Client::connect_secure(&profile.servers, ClientOptions::default(), security.clone())?;
+    Ok(security)
 }
 
 /// Reads the files again for each connection. A pipe can be read only once, and the system's CAs alone are not worth it.
@@ -264,13 +271,6 @@ fn tls(profile: &Profile) -> Result<Tls, CliError> {
     let key = profile.tls_key.as_ref().unwrap_or(cert);
     tls.with_identity(read(cert)?.as_bytes(), read(key)?.as_bytes())
         .map_err(|error| invalid(if error.is_about_key() { key } else { cert }, error))
-}
-
-fn is_loopback(server: &str) -> bool {
-    server.starts_with("localhost:")
-        || server
-            .parse::<SocketAddr>()
-            .is_ok_and(|address| address.ip().is_loopback())
 }
 
 /// `None` without a terminal, or for an empty answer. Reads the terminal itself, so stdin may carry messages.

@@ -33,13 +33,16 @@ pub enum UserCommand {
     },
     /// List users
     List,
-    /// Replace or remove a password; streams that use the old one end
+    /// Replace or remove a password; streams that use the old one end, unless it is kept
     #[command(alias = "passwd")]
     Password {
         /// User
         name: String,
         #[command(flatten)]
         new_password: NewPassword,
+        /// Keep the old password valid for this long, such as 1h, while its clients change over
+        #[arg(long, value_name = "TIME", value_parser = units::timeout, conflicts_with = "no_password")]
+        keep_old: Option<Duration>,
     },
     /// Limit a user's bytes per second on each node
     #[command(group(ArgGroup::new("quota").args(["write", "read"]).required(true).multiple(true)))]
@@ -167,7 +170,24 @@ pub async fn run(context: &Context, command: UserCommand) -> Result<(), CliError
             access.create_user(request).await?;
             (name, "created")
         }
-        UserCommand::Password { name, new_password } => {
+        UserCommand::Password {
+            name,
+            new_password,
+            keep_old: Some(time),
+        } => {
+            let request = v1::RotatePasswordRequest {
+                name: name.clone(),
+                password: new_password.read().await?.unwrap_or_default(),
+                keep_old_ms: u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
+            };
+            access.rotate_password(request).await?;
+            (name, "updated")
+        }
+        UserCommand::Password {
+            name,
+            new_password,
+            keep_old: None,
+        } => {
             let request = v1::UpdateUserRequest {
                 name: name.clone(),
                 remove_password: new_password.no_password,

@@ -32,6 +32,9 @@ fn body_for(path: &str) -> Option<Value> {
         "update-topic" => {
             json!({ "name": "x", "set": { "retention_ms": "1d" }, "unset": [], "dry_run": true })
         }
+        "update-cluster-config" => {
+            json!({ "set": { "topics.min_replication": "1" }, "unset": [], "dry_run": true, "accept_risks": false })
+        }
         "delete-topic" | "delete-group" => json!({ "name": "x" }),
         "grant" | "revoke" => {
             json!({ "who": "x", "deny": false, "right": "read", "resource": "topic", "name": "x", "prefix": false, "host": "*", "kafka": false })

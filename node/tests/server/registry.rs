@@ -42,14 +42,11 @@ pub async fn call_as(broker: &Broker, node: usize, token: &str, line: &str, body
     } else {
         body.to_string()
     };
-    send(
-        broker,
-        node,
-        line,
-        &format!("{HEADERS}Authorization: Bearer {token}\r\n"),
-        &body,
-    )
-    .await
+    let headers = match token {
+        "none" => HEADERS.to_owned(),
+        _ => format!("{HEADERS}Authorization: Bearer {token}\r\n"),
+    };
+    send(broker, node, line, &headers, &body).await
 }
 
 pub async fn call(broker: &Broker, line: &str, body: Value) -> Value {

@@ -16,6 +16,8 @@ pub(crate) const QUARANTINE: &str = quarantine::DIR_NAME;
 pub(crate) const RENEWED: &str = "renewed";
 /// Holds disk space that is released when the disk is full.
 pub(crate) const RESERVE: &str = "reserve";
+/// The cluster's settings, as the node has last put them in force.
+pub const SETTINGS: &str = "settings";
 pub(crate) const STATE: &str = "state";
 pub(crate) const SUSPECT: &str = "suspect";
 

@@ -57,12 +57,9 @@ fn contexts_are_private_and_never_show_their_secrets() {
     let temporary = tempfile::tempdir().expect("a directory");
     let dir = temporary.path();
     fs::write(dir.join("secret"), "271828\r\n").expect("written");
-    run(
-        dir,
-        "context set a --server a.invalid --user audit --password-file secret",
-        0,
-        "in the clear",
-    );
+    let set = "context set a --server a.invalid --user audit --password-file secret";
+    run(dir, set, 2, "--allow-plaintext-login");
+    run(dir, &format!("{set} --allow-plaintext-login"), 0, "saved");
     run(dir, "context use a", 0, "");
     let file = "imprint/contexts/a.toml";
     assert_eq!((mode(dir, "imprint"), mode(dir, file)), (0o700, 0o600));

@@ -72,6 +72,11 @@ impl BatchSizes {
             true => SizeLimit { bytes, setting },
             false => default,
         };
+        // The ceiling sizes the node's buffers, so only the default follows the cluster's setting.
+        let bytes = settings
+            .get(keys::LIMITS_MAX_BATCH_BYTES)
+            .min(ceiling.bytes);
+        let default = SizeLimit { bytes, ..default };
         Self { default, ceiling }
     }
 

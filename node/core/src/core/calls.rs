@@ -163,6 +163,9 @@ macro_rules! with_calls {
                 remove_quarantined(RemoveQuarantinedRequest) -> RemoveQuarantinedResponse
                     { operations.remove_quarantined, needs OPERATOR, audit whole(r) }
                 accept_time(AcceptTimeRequest) -> AcceptTimeResponse { operations.accept_time, needs OPERATOR, audit whole(r) }
+                get_cluster_config(GetClusterConfigRequest) -> ClusterConfig { users.get_cluster_config, needs [(DescribeConfigs, Cluster)] }
+                update_cluster_config(UpdateClusterConfigRequest) -> ClusterConfig
+                    { users.update_cluster_config, needs to_configure_cluster(r), audit whole(r) }
                 get_tiering(GetTieringRequest) -> TieringStatus { admin.get_tiering, needs OBSERVER }
                 // A URL that is refused may hold a password.
                 set_tiering(SetTieringRequest) -> TieringStatus
@@ -261,6 +264,9 @@ macro_rules! with_calls {
                 update_user(UpdateUserRequest) -> UpdateUserResponse
                     { users.update_user, needs to_update_user(r, caller),
                       audit whole(&Self { password: hidden(r.password.as_deref()), ..r.clone() }) }
+                rotate_password(RotatePasswordRequest) -> RotatePasswordResponse
+                    { users.rotate_password, needs to_rotate_password(&r.name, caller),
+                      audit [format!("RotatePassword {{ name: {:?}, keep_old_ms: {} }}", r.name, r.keep_old_ms)] }
                 delete_user(DeleteUserRequest) -> DeleteUserResponse { users.delete_user, needs OPERATOR, audit whole(r) }
                 list_users(ListUsersRequest) -> ListUsersResponse { users.list_users, needs OPERATOR }
                 who_am_i(WhoAmIRequest) -> WhoAmIResponse { users.who_am_i, needs ANY_USER }
@@ -285,6 +291,19 @@ pub use with_calls;
 
 /// For calls that wait for other nodes or for elections.
 const LONG: Duration = Duration::from_secs(25);
+
+/// False for the calls of the data path, and for an operator's that must work without the controller's leader.
+const fn needs_controller(method: &str) -> bool {
+    !matches!(
+        method.as_bytes(),
+        b"send"
+            | b"poll"
+            | b"elect_without"
+            | b"remove_quarantined"
+            | b"accept_time"
+            | b"transfer_leader"
+    )
+}
 
 fn millis(ms: u32) -> Duration {
     Duration::from_millis(ms.into())
@@ -374,6 +393,9 @@ macro_rules! implement {
 
             fn serve<'a>(self, core: &'a Core, context: &'a CallContext) -> Reply<'a, v1::$response> {
                 Box::pin(async move {
+                    if const { needs_controller(stringify!($method)) } {
+                        core.control.confirm_openness(&self, context).await?;
+                    }
                     let action = core.node.access.admit(&self, context)?;
                     let result = core$(.$handler $(($($argument)*))?)+(self, context).await;
                     $(if let Ok(response) = &result {

@@ -281,9 +281,21 @@ impl Health {
             problems.push(format!("{replica} is damaged: {ranges}; {state}"));
         }
         problems.extend(self.capacity_problems());
+        problems.extend(self.connection_share_problem());
         problems.extend(self.node.peers.slow_links());
         problems.truncate(MAX_PROBLEMS);
         problems
+    }
+
+    fn connection_share_problem(&self) -> Option<String> {
+        let connections = &self.node.access.connections;
+        let (holder, count) = connections.largest()?;
+        (count >= connections.share()).then(|| {
+            format!(
+                "node {} refuses further connections of {holder}, which has {count}: close idle clients, or raise limits.max_connections",
+                self.node.node_id()
+            )
+        })
     }
 
     /// A node that is down, or has a slow disk, is named by its status.
@@ -425,6 +437,9 @@ impl Health {
             return Err(format!(
                 "the new cluster is at logical version {active} of {version}: see `imprint cluster features`"
             ));
+        }
+        if self.node.awaits_settings() {
+            return Err("this node hasn't exchanged its settings with the controller yet".into());
         }
         // This runs many times a second, so the search ends at the first partition that has a leader.
         let own = state.partitions().map(|(_, partition)| partition);

@@ -1,13 +1,14 @@
 //! The local node: its identity, limits and replicas, and its view of the cluster. Nothing here calls another node.
 
+mod cluster_settings;
 pub(super) mod mirror_board;
 pub(crate) mod read_limits;
 mod runtime_delays;
 
-use super::{CONTROLLER, CoreParts, access::Access, batch_size::BatchSizes};
+use super::{CONTROLLER, CoreParts, access::Access};
 use crate::{
     backend::{ClusterView, Peers, Replica, Replicas},
-    config::{Limits, Settings},
+    config::{Limits, Settings, keys},
     controller::ControllerState,
     failure::{Failure, Reason},
     metrics::Metrics,
@@ -36,8 +37,9 @@ const MAX_INLINE_BYTES: u64 = 16 << 10;
 pub struct LocalNode {
     node_id: NodeId,
     limits: Limits,
-    pub batch_sizes: BatchSizes,
+    /// `get` gives the cluster's value of a key that belongs to the cluster.
     pub settings: Settings,
+    pub(crate) shared: cluster_settings::Board,
     pub access: Access,
     pub(crate) duties: super::duties::Board,
     pub tiering: crate::tiering::Board,
@@ -58,10 +60,20 @@ pub struct LocalNode {
 
 impl LocalNode {
     pub(super) fn new(parts: &CoreParts, settings: &Settings) -> Arc<Self> {
+        let settings = &settings
+            .with(
+                keys::STORAGE_SEGMENT_BYTES.path,
+                parts.segment_bytes.to_string(),
+            )
+            .with(
+                keys::LIMITS_MAX_BATCH_BYTES.path,
+                parts.limits.max_batch_bytes.to_string(),
+            )
+            .live();
         Arc::new(Self {
             node_id: parts.node_id,
             limits: parts.limits.clone(),
-            batch_sizes: BatchSizes::new(&parts.limits, settings),
+            shared: cluster_settings::Board::new(&parts.limits, settings),
             settings: settings.clone(),
             access: Access::new(parts, settings),
             duties: Default::default(),
@@ -129,7 +141,7 @@ impl LocalNode {
 
     /// What a batch must stay within, unless its topic sets another size.
     pub fn batch_limits(&self) -> BatchLimits {
-        self.batch_limits_up_to(self.batch_sizes.default.bytes)
+        self.batch_limits_up_to(self.batch_sizes().default.bytes)
     }
 
     /// With the feature `kafka`, only the batch's size bounds its headers.

@@ -80,7 +80,9 @@ async fn register_rack(core: &Core) {
 async fn drain(core: &Core) {
     let mut states = core.parts.controller.clone();
     while states
-        .wait_for(|state| state.is_drained(core.node_id()))
+        .wait_for(|state| {
+            state.is_drained(core.node_id()) || state.is_hidden_from_kafka(core.node_id())
+        })
         .await
         .is_ok()
     {

@@ -3,6 +3,7 @@
 //! Tasks use [`crate::core`]; the core never uses a task. They leave this crate boxed, since the crate that polls a future compiles it.
 
 mod adoption;
+pub mod cluster_settings;
 pub mod collect;
 mod compaction;
 mod compression;
@@ -36,6 +37,11 @@ pub fn of_node(monitor: Monitor, groups: &Arc<Groups>) -> Vec<BoxFuture<'static,
         Box::pin(monitor.run()),
         Box::pin(stalls::watch(Arc::clone(&core))),
         Box::pin(leadership::run(Arc::clone(&core))),
+        Box::pin(cluster_settings::run(
+            Arc::clone(&core),
+            io.clone(),
+            dir.clone(),
+        )),
         Box::pin(quarantine::run(Arc::clone(&core), io.clone(), dir.clone())),
         Box::pin(expiry_time::run(Arc::clone(&core), io.clone(), dir.clone())),
         Box::pin(tiering::run(Arc::clone(&core), Arc::clone(groups), io, dir)),
@@ -64,7 +70,7 @@ pub fn of_member<'a>(
             retention::run(Arc::clone(core), config.storage.retention_check),
             Box::pin(compaction::run(Arc::clone(core))),
             version::run(Arc::clone(core)),
-            join_all(INTERNAL_TOPICS.map(|topic| (topic.driver)(core, config))),
+            join_all(INTERNAL_TOPICS.map(|topic| (topic.driver)(core))),
         );
     })
 }

@@ -20,6 +20,8 @@ case $POD_IP in *:*)
   done
   ;;
 esac
+# A pod's name may resolve to only one of its addresses.
+export IMPRINT_LISTEN_CLIENT="${IMPRINT_LISTEN_CLIENT:-0.0.0.0:7460}" IMPRINT_LISTEN_PEER="${IMPRINT_LISTEN_PEER:-0.0.0.0:7461}"
 
 # The volume outlives a removed node, whose directory can never rejoin. When the cluster waits for this id to start for the first
 # time, a directory that has been a member is such a one.

@@ -8,7 +8,7 @@ user() {
   if ! imprint user list | awk 'NR > 1 { print $1 }' | grep -qxF -- "$name"; then
     imprint user create "$name" --no-password
   fi
-  # Setting a password ends the user's connections, even if it is the same. Without auth.required any password passes, as no user.
+  # Setting a password ends the user's connections, even if it is the same. A node of 0.1.8 without auth.required lets any pass, as no user.
   if [ -e "$password" ] &&
     ! IMPRINT_OUTPUT=json imprint user whoami --user "$name" --password-file "$password" 2>/dev/null | grep -q '"user": *"'; then
     imprint user password "$name" --new-password-file "$password"

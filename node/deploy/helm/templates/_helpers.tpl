@@ -114,6 +114,8 @@ An `optional` Secret may be missing.
 - {name: IMPRINT_SERVER, value: "{{ .host | default (include "imprint.service" .root) }}:7460"}
 {{- if include "imprint.usesTls" (list .root "CLIENT") }}
 - {name: IMPRINT_CLIENT_CA, value: /tls/ca.crt}
+{{- else if .root.Values.auth.adminSecret }}
+- {name: IMPRINT_ALLOW_PLAINTEXT_LOGIN, value: "true"}
 {{- end }}
 {{- if .root.Values.auth.adminSecret }}
 - name: IMPRINT_USER

@@ -21,6 +21,15 @@
 {{- $_ := set $secrets "/peer-tls" . }}
 {{- $_ := merge $defaults.tls (dict "peer_cert" "/peer-tls/tls.crt" "peer_key" "/peer-tls/tls.key" "peer_ca" "/peer-tls/ca.crt") }}
 {{- end }}
+{{- if not (or .Values.insecure (and $external.type $external.insecure) (and .Values.tls.secret .Values.auth.adminSecret)) }}
+{{- fail "any pod could read and change everything: set tls.secret and auth.adminSecret, or insecure=true to accept that" }}
+{{- end }}
+{{- if not .Values.auth.adminSecret }}
+{{- $_ := set $defaults "auth" (dict "required" false) }}
+{{- end }}
+{{- if not .Values.tls.secret }}
+{{- $_ := set $defaults "tls" (dict "peer" "off") }}
+{{- end }}
 {{- with .Values.auth.adminSecret }}
 {{- $_ := set $secrets "/admin" . }}
 {{- $_ := set $defaults "auth" (dict "required" true "admin_password_file" "/admin/password") }}

@@ -268,6 +268,9 @@ pub fn run_command(
         Ok(data) => data,
         Err(error) => return complain(&format!("can't create the data directory: {error}")),
     };
+    if let Err(problem) = crate::serve::keep_private(&data.path) {
+        return complain(&problem);
+    }
     let secured = match secure
         .then(|| Secured::prepare(&data.path, args.nodes, &[network.host()]))
         .transpose()
@@ -338,6 +341,7 @@ async fn dev(
         };
         config.storage.disk_reserve = config.storage.disk_reserve.or(base.storage.disk_reserve);
         network.apply(&mut config);
+        config.defaulted = network.defaulted(&config, &settings, set);
         let replicas = file_limit::Need::of(&RealDisk, &config.data_dir, 0).replicas;
         config.limits.max_connections =
             file_limit::client_connections(open_files, replicas, config.limits.max_connections);

@@ -1,7 +1,7 @@
 //! Where the nodes of `imprint dev` listen for clients, and what they advertise. Their peer ports stay on loopback.
 
 use crate::{
-    config::{HostPort, NodeConfig},
+    config::{HostPort, NodeConfig, Settings, kafka_listeners, keys},
     serve::say,
 };
 use std::{
@@ -30,7 +30,7 @@ pub(super) struct NetworkArgs {
     /// Host at which clients reach the nodes [default: 127.0.0.1]
     #[arg(long, value_name = "HOST", value_parser = host)]
     advertise_host: Option<String>,
-    /// Address to listen on for clients [default: 127.0.0.1, or 0.0.0.0 if --advertise-host is not loopback]
+    /// Address to listen on for clients [default: 127.0.0.1, and the addresses of --advertise-host; all if this machine has none of those]
     #[arg(long, value_name = "IP")]
     listen_host: Option<IpAddr>,
 }
@@ -83,6 +83,30 @@ impl NetworkArgs {
             listener.advertise = self.advertised(listener.advertise.port);
         }
         config.http = self.listening(config.http.port);
+    }
+
+    /// As [`NodeConfig::defaulted`]. `set` has the values of `--set`.
+    pub fn defaulted(
+        &self,
+        config: &NodeConfig,
+        settings: &Settings,
+        set: &[String],
+    ) -> Vec<HostPort> {
+        let is_own = |path: &str| !set.iter().any(|pair| pair.starts_with(&format!("{path}=")));
+        let kafka = settings
+            .get(keys::KAFKA_LISTENERS)
+            .filter(|_| is_own(keys::KAFKA_LISTENERS.path));
+        let kafka = kafka_listeners(&kafka.unwrap_or_default()).unwrap_or_default();
+        let registry = settings
+            .get(keys::LISTEN_REGISTRY)
+            .filter(|_| is_own(keys::LISTEN_REGISTRY.path));
+        let listeners = config
+            .listeners
+            .iter()
+            .chain(&kafka)
+            .map(|it| it.listen.clone());
+        let all = listeners.chain([config.http.clone()]).chain(registry);
+        all.filter(|_| self.listen_host.is_none()).collect()
     }
 
     /// The value of `kafka.listeners` for the node at `index`.

@@ -5,7 +5,7 @@
 //! like a node that hangs.
 
 use crate::{
-    access::Principal,
+    access::{Principal, connections::Place},
     core::LocalNode,
     metrics::Metrics,
     permits::Budget,
@@ -24,7 +24,7 @@ use std::{
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    sync::{OwnedSemaphorePermit, Semaphore},
+    sync::Semaphore,
     time::Instant,
 };
 use tokio_util::sync::CancellationToken;
@@ -77,7 +77,9 @@ pub struct ClientStream<I = Arrival> {
     silence: Option<Silence>,
     reads: Pace,
     writes: Pace,
-    _place: OwnedSemaphorePermit,
+    place: Arc<Place>,
+    /// Until the place is claimed.
+    evicted: Option<Silence>,
 }
 
 impl<I> ClientStream<I> {
@@ -112,6 +114,15 @@ impl<I: Unpin> AsyncRead for ClientStream<I> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        let this = &mut *self;
+        this.evicted.take_if(|_| this.place.is_claimed());
+        if this
+            .evicted
+            .as_mut()
+            .is_some_and(|it| this.place.evicted.is_cancelled() || it.as_mut().poll(cx).is_ready())
+        {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
         ready!(self.reads.poll_turn(cx));
         let before = buf.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);
@@ -180,20 +191,22 @@ impl<I: Unpin> AsyncWrite for ClientStream<I> {
 pub(super) fn connections(
     listener: Box<dyn Listener>,
     name: &str,
-    places: Arc<Semaphore>,
     connection_bytes: u64,
     node: Arc<LocalNode>,
     stopping: CancellationToken,
 ) -> impl Stream<Item = io::Result<Accepted>> + Send + 'static {
     let name: Arc<str> = name.into();
     futures_util::stream::unfold((listener, None), move |(mut listener, mut said_full)| {
-        let (name, places, node) = (Arc::clone(&name), Arc::clone(&places), Arc::clone(&node));
+        let (name, node) = (Arc::clone(&name), Arc::clone(&node));
         let (metrics, stopping) = (Arc::clone(node.metrics()), stopping.clone());
         async move {
-            let accepted = next(listener.as_mut(), &name, &places, &metrics, &mut said_full);
+            let accepted = next(listener.as_mut(), &name, &node, &mut said_full);
             let (stream, from, session, place) = accepted.await;
             metrics.connection_opened();
             let principal = Principal::connected(from, session.clone());
+            if let Some(origin) = &principal.origin {
+                origin.place.get_or_init(|| Arc::downgrade(&place));
+            }
             let stream = ClientStream {
                 stream,
                 reads: node.turns.pace(principal.connection_number()),
@@ -208,7 +221,8 @@ pub(super) fn connections(
                 session,
                 metrics,
                 silence: Some(silence(stopping, None)),
-                _place: place,
+                evicted: Some(Box::pin(place.evicted.clone().cancelled_owned())),
+                place,
             };
             Some((Ok(stream), (listener, said_full)))
         }
@@ -218,10 +232,9 @@ pub(super) fn connections(
 async fn next(
     listener: &mut dyn Listener,
     name: &Arc<str>,
-    places: &Arc<Semaphore>,
-    metrics: &Arc<Metrics>,
+    node: &LocalNode,
     said_full: &mut Option<Instant>,
-) -> (BoxStream, SocketAddr, Session, OwnedSemaphorePermit) {
+) -> (BoxStream, SocketAddr, Session, Arc<Place>) {
     loop {
         let (stream, from, session) = match listener.accept_session().await {
             Ok(accepted) => accepted,
@@ -231,18 +244,15 @@ async fn next(
                 continue;
             }
         };
-        let Ok(place) = Arc::clone(places).try_acquire_owned() else {
-            metrics.refused("connections");
-            if said_full.is_none_or(|said| said.elapsed() >= SAY_FULL_EVERY) {
-                *said_full = Some(Instant::now());
-                tracing::warn!(
-                    listener = %name, %from,
-                    "limits.max_connections is reached: further connections are closed at once"
-                );
-            }
-            continue;
+        let problem = match node.access.admit_connection(from.ip()) {
+            Ok(place) => return (stream, from, session, place),
+            Err(problem) => problem,
         };
-        return (stream, from, session, place);
+        node.metrics().refused("connections");
+        if said_full.is_none_or(|said| said.elapsed() >= SAY_FULL_EVERY) {
+            *said_full = Some(Instant::now());
+            tracing::warn!(listener = %name, %from, "{problem}: further connections are closed at once");
+        }
     }
 }
 
@@ -252,7 +262,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     fn accepted(stream: BoxStream) -> ClientStream<()> {
-        let places = Arc::new(Semaphore::new(1));
+        let places = crate::access::connections::Connections::new(1);
         let turns = crate::turns::Turns::default();
         ClientStream {
             stream,
@@ -263,7 +273,8 @@ mod tests {
             session: Session::default(),
             metrics: Metrics::new("test"),
             silence: Some(silence(CancellationToken::new(), None)),
-            _place: places.try_acquire_owned().expect("there is one"),
+            place: places.admit().expect("there is one"),
+            evicted: None,
         }
     }
 

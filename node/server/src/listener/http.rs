@@ -69,7 +69,7 @@ pub fn pages(core: Arc<Core>) -> Router {
         .with_state(core)
 }
 
-/// The context of a request's client, who is authenticated if the node requires that.
+/// The context of a request's client, who is authenticated if it has credentials or needs them.
 pub(super) async fn log_in(
     core: &Core,
     request: &mut Parts,
@@ -77,10 +77,9 @@ pub(super) async fn log_in(
 ) -> Result<CallContext, Failure> {
     let client = request.extensions.remove::<ConnectInfo<Client>>();
     let mut client = client.map(|info| info.0.0).unwrap_or_default();
-    if core.node.access.is_required() {
-        let credentials = request.headers.remove(header::AUTHORIZATION);
-        let credentials = credentials.as_ref().map(|value| value.as_bytes());
-        let login = core.logins.authenticate(&client, credentials).await?;
+    let credentials = request.headers.remove(header::AUTHORIZATION);
+    let credentials = credentials.as_ref().map(|value| value.as_bytes());
+    if let Some(login) = core.logins.identify(&client, credentials).await? {
         client = client.with_login(login);
     }
     Ok(Caller::new(Identity::Client(client)).context(timeout))

@@ -110,7 +110,6 @@ pub(super) fn closed(close: &watch::Sender<bool>) -> impl Future<Output = ()> + 
 pub(super) fn serve_clients(
     config: &NodeConfig,
     core: &Arc<Core>,
-    connections: Arc<Semaphore>,
     clients: Vec<(String, Box<dyn Listener>)>,
     pages: Box<dyn Listener>,
     tls: &NodeTls,
@@ -122,7 +121,6 @@ pub(super) fn serve_clients(
         let listener = tls.listener(Port::Client, listener, close);
         let parts = grpc::ServerParts {
             core: Arc::clone(core),
-            connections: Arc::clone(&connections),
             calls: Arc::clone(&calls),
         };
         let stop = closed(close);

@@ -50,7 +50,7 @@ use std::{
 };
 use storage::Storage;
 pub use storage::StorageError;
-use tokio::{sync::Semaphore, sync::watch, task::JoinSet};
+use tokio::{sync::watch, task::JoinSet};
 
 /// Version of this binary.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -248,7 +248,21 @@ impl Node {
             room: Arc::clone(&room),
             ids_may_repeat: storage.maybe_restored.into(),
         };
+        let forget_after = config
+            .forget_groups_after
+            .map(crate::config::format_duration);
+        let settings = settings.with(
+            keys::GROUPS_FORGET_AFTER.path,
+            forget_after.unwrap_or_default(),
+        );
         let core = Core::with_settings(parts, &settings);
+        let may_have_settings = version::feature(version::CLUSTER_SETTINGS)
+            .is_some_and(|it| it.since <= storage.mark.active);
+        core.node.resume_settings(
+            storage.settings.clone(),
+            (!may_have_settings).then_some(storage.identity.storage_id.0),
+            crate::config::has_open_peer_port(&config, &settings),
+        );
         core.node.compute_on(&seams.io);
         core.mirrors.connect_through(&seams.net);
         let effective = || crate::config::effective(&config, &settings);
@@ -274,29 +288,15 @@ impl Node {
         let forwards = dispatcher.forwards.subscribe();
         let rpc = RpcServer::serve(bound.peer, Arc::new(dispatcher), Arc::clone(&peers));
         let close = watch::Sender::new(false);
-        let connections = Arc::new(Semaphore::new(config.limits.max_connections));
-        let kafka = kafka::Server::new(&core, Arc::clone(&connections), &config.data_dir);
-        let mut servers = serve_clients(
-            &config,
-            &core,
-            Arc::clone(&connections),
-            bound.clients,
-            bound.http,
-            &tls,
-            &close,
-        );
+        let kafka = kafka::Server::new(&core, &config.data_dir);
+        let mut servers = serve_clients(&config, &core, bound.clients, bound.http, &tls, &close);
         for mut endpoint in kafka_endpoints {
             endpoint.socket = tls.listener(Port::Kafka, endpoint.socket, &close);
             servers.spawn(Arc::clone(&kafka).serve(endpoint, close.subscribe()));
         }
         if let Some(socket) = registry {
             let socket = tls.listener(Port::Http, socket, &close);
-            servers.spawn(registry::serve(
-                Arc::clone(&core),
-                socket,
-                connections,
-                closed(&close),
-            ));
+            servers.spawn(registry::serve(Arc::clone(&core), socket, closed(&close)));
         }
         let (failed_tx, failed) = watch::channel(None);
         let mut background = spawn_tasks(&config, &settings, &seams, &storage, &core, &groups);

@@ -7,6 +7,7 @@
 
 use super::{OpenMeta, Seams};
 use crate::config::{HostPort, NodeConfig, StorageConfig};
+use crate::controller::cluster_settings::ClusterSettings;
 use crate::core::Core;
 use crate::disk_space::{Floors, FloorsError};
 use crate::tasks::{disk_monitor::keep_reserve, tiering::hold_if_restored};
@@ -82,6 +83,8 @@ pub(super) struct Storage {
     pub restored_us: Option<u64>,
     /// How far the time by which data expires had come in the last run.
     pub expiry_time_us: Option<u64>,
+    /// The cluster's settings, as of the last run.
+    pub settings: Option<ClusterSettings>,
     /// It was restored, and the controller may not have paused tiering yet.
     pub holds_tiering: bool,
     /// The logical version that the directory is of.
@@ -258,6 +261,7 @@ fn open(
         maybe_restored,
         restored_us,
         expiry_time_us: imprint_raft::expiry_time::load(disk, dir),
+        settings: crate::tasks::cluster_settings::load(disk, dir),
         holds_tiering,
         mark: Mark::default(),
         floors,

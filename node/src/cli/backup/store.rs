@@ -329,11 +329,7 @@ fn directory(path: &str, mode: Mode) -> Result<Opened, CliError> {
     let open = || -> io::Result<Opened> {
         if mode == Mode::Write {
             // A backup holds every message and the password verifiers, and `object_store` takes no file mode.
-            #[allow(unsafe_code, reason = "the standard library has no umask")]
-            // SAFETY: umask takes an integer and cannot fail.
-            unsafe {
-                libc::umask(0o077);
-            }
+            imprint_node_state::support::private_file::withhold(0o077);
             create_durably(&std::path::absolute(path)?)?;
         }
         Opened::directory(path)

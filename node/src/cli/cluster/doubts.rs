@@ -16,10 +16,10 @@ const MAX_NAMED: usize = 10;
 pub struct Confirmation {
     /// Show the result without changing anything
     #[arg(long)]
-    dry_run: bool,
+    pub(super) dry_run: bool,
     /// Skip the confirmation
     #[arg(long, short = 'y')]
-    yes: bool,
+    pub(super) yes: bool,
 }
 
 #[derive(Debug, Clone, Args)]

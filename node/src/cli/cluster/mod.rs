@@ -1,5 +1,6 @@
 //! `imprint cluster`.
 
+mod config;
 mod doubts;
 pub(super) mod features;
 pub(super) mod health;
@@ -28,6 +29,9 @@ pub enum ClusterCommand {
         #[arg(long)]
         local: bool,
     },
+    /// Show or change the settings that belong to the cluster
+    #[command(subcommand)]
+    Config(config::ConfigCommand),
     /// Show, await, cancel or throttle replica moves
     Moves(crate::cli::moves::MovesArgs),
     /// Make a stopped node a new cluster of one, after the majority is lost for good; may lose acknowledged messages
@@ -59,6 +63,7 @@ pub async fn run(context: &Context, command: ClusterCommand) -> Result<(), CliEr
         ClusterCommand::WaitReady { local: false } => {
             show(context, &ready::cluster(context).await?)
         }
+        ClusterCommand::Config(command) => config::run(context, command).await,
         ClusterCommand::Moves(args) => super::moves::run_cluster(context, args).await,
         ClusterCommand::Recover(args) => super::recover::run(context, args).await,
         ClusterCommand::ElectWithout(args) => doubts::elect_without(context, args).await,

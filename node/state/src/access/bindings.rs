@@ -52,9 +52,17 @@ pub struct Requester<'a> {
     /// The distinguished name of the certificate that it logged in with.
     pub subject: Option<&'a str>,
     pub host: Option<IpAddr>,
+    /// It has a token that any customer of its provider may have, so only denials of `User:*` apply to it.
+    pub is_outsider: bool,
 }
 
 impl<'a> Requester<'a> {
+    /// For a binding on one of its names.
+    fn is_subject_to(self, binding: &Binding) -> bool {
+        binding.admits(self.host)
+            && (binding.deny || !self.is_outsider || binding.principal != WILDCARD)
+    }
+
     fn names(self) -> impl Iterator<Item = &'a str> {
         [self.user, WILDCARD].into_iter().chain(self.subject)
     }
@@ -118,7 +126,7 @@ impl Bindings {
     /// Those that apply to this client.
     pub fn of<'a>(&'a self, who: Requester<'a>) -> impl Iterator<Item = &'a Binding> {
         self.sorted.iter().filter(move |binding| {
-            who.names().any(|name| binding.user() == Some(name)) && binding.admits(who.host)
+            who.names().any(|name| binding.user() == Some(name)) && who.is_subject_to(binding)
         })
     }
 
@@ -159,7 +167,7 @@ impl Bindings {
             })
         });
         let applying =
-            own.filter(|one| one.concerns(right) && one.covers(name) && one.admits(who.host));
+            own.filter(|one| one.concerns(right) && one.covers(name) && who.is_subject_to(one));
         let verdicts = applying.map(|one| match one.deny {
             true => Verdict::Denied,
             // Internal topics hold every user's groups and transactions.
@@ -439,6 +447,7 @@ mod tests {
                 false
             });
             let who = Requester {
+                is_outsider: false,
                 user: "u",
                 subject: None,
                 host: None,

@@ -4,6 +4,7 @@
 //! and `core::access` checks it against the newest applied state.
 
 pub mod bindings;
+pub mod connections;
 pub mod password;
 pub mod policy;
 mod principal;

@@ -107,6 +107,18 @@ impl PasswordRecord {
         Self::with_iterations(password, &salt, ITERATIONS)
     }
 
+    /// The records of a new password that SCRAM can verify with the challenges of `before`, a user's passwords. Takes milliseconds of CPU.
+    pub fn succeeding(password: &str, before: &[Self]) -> Vec<Self> {
+        let records = before.iter().map(|old| {
+            let new = Self::with_iterations(password, &old.salt, old.iterations);
+            match before.len() {
+                1 => new,
+                _ => new.without(old.plain_hash().other()),
+            }
+        });
+        records.collect()
+    }
+
     pub(super) fn with_iterations(password: &str, salt: &[u8], iterations: u32) -> Self {
         Self {
             salt: Bytes::copy_from_slice(salt),

@@ -1,6 +1,9 @@
 //! Who is behind a request.
 
-use super::bindings::{MAX_PRINCIPAL_BYTES, Requester};
+use super::{
+    bindings::{MAX_PRINCIPAL_BYTES, Requester},
+    connections::Place,
+};
 use bytes::Bytes;
 use imprint_raft::seams::Session;
 use parking_lot::Mutex;
@@ -8,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use std::{
     fmt,
     net::{IpAddr, SocketAddr},
-    sync::Arc,
+    sync::{Arc, OnceLock, Weak},
 };
 
 /// Kafka's name for a client that has not logged in.
@@ -79,6 +82,7 @@ impl Principal {
             address,
             session,
             verified: Mutex::default(),
+            place: OnceLock::new(),
         };
         Self {
             origin: Some(Arc::new(origin)),
@@ -117,6 +121,7 @@ impl Principal {
                 .as_ref()
                 .and_then(|login| login.subject.as_deref()),
             host: self.host,
+            is_outsider: false,
         }
     }
 
@@ -145,6 +150,8 @@ pub struct Origin {
     session: Session,
     /// Fingerprints of the passwords verified on it, since gRPC sends the password with every call.
     verified: Mutex<Vec<[u8; 32]>>,
+    /// Unset on the HTTP port, which has a limit of its own.
+    pub place: OnceLock<Weak<Place>>,
 }
 
 impl Origin {

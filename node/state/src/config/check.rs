@@ -30,6 +30,12 @@ pub(super) fn check(written: &Written, problems: &mut Vec<ConfigError>) -> NodeC
         .get(keys::LISTEN_HTTP)
         .unwrap_or_else(|| HostPort::new(listeners[0].listen.host.clone(), HTTP_PORT));
     let seeds = reader.seeds(&peer);
+    let is_unset = |key| reader.get::<Option<HostPort>>(key).is_none();
+    let defaulted = [
+        is_unset(keys::LISTEN_CLIENT).then(|| listeners[0].listen.clone()),
+        is_unset(keys::LISTEN_PEER).then(|| peer.listen.clone()),
+        (is_unset(keys::LISTEN_CLIENT) && is_unset(keys::LISTEN_HTTP)).then(|| http.clone()),
+    ];
     let config = NodeConfig {
         node_id: NodeId(reader.get(keys::NODE_ID)),
         data_dir: reader.data_dir(),
@@ -37,6 +43,7 @@ pub(super) fn check(written: &Written, problems: &mut Vec<ConfigError>) -> NodeC
         listeners,
         peer,
         http,
+        defaulted: defaulted.into_iter().flatten().collect(),
         log: reader.log(),
         raft: reader.raft(),
         storage: StorageConfig {
@@ -64,7 +71,7 @@ pub(super) fn check(written: &Written, problems: &mut Vec<ConfigError>) -> NodeC
     reader.rack();
     reader.kafka();
     reader.tls();
-    reader.admins();
+    reader.users();
     reader.oidc();
     reader.outside_registry();
     reader.bucket_endpoints();
@@ -102,6 +109,39 @@ fn check_kind(key: &Key, text: &Text) -> Result<(), String> {
     }
 }
 
+/// Checks a value of one of the cluster's keys that a command gives, and returns its canonical form. `none` is no value, where
+/// that is the default.
+pub fn check_shared(key: &Key, text: &str) -> Result<String, String> {
+    const MAX_BYTES: usize = 16 << 10;
+    let text = text.trim();
+    if text.len() > MAX_BYTES {
+        return Err(format!("has {} bytes; allowed: {MAX_BYTES}", text.len()));
+    }
+    if key.default.is_empty() && (text.is_empty() || text.eq_ignore_ascii_case("none")) {
+        return Ok(String::new());
+    }
+    let checked = check_kind(key, &Text::One(text.to_owned()));
+    checked.map_err(|problem| format!("{text:?} {problem}; allowed: {}", key.range()))?;
+    check_names(key.path, text).map_err(|problem| format!("{text:?} {problem}"))?;
+    Ok(key.canonical(text))
+}
+
+/// The lists of users. Kafka's `super.users` syntax would be one name that nobody has.
+fn check_names(path: &str, list: &str) -> Result<(), String> {
+    let is_kafkas = |name: &str| name.contains(';') || name.starts_with("User:");
+    if path == keys::AUTH_ADMINS.path && keys::items(list).any(is_kafkas) {
+        let names = list.replace("User:", "").replace(';', ",");
+        return Err(format!(
+            "has Kafka's super.users syntax: write user names with commas between, as in {names:?}"
+        ));
+    }
+    let is_unmatchable = |name: &str| name.matches('*').count() > 1 || name.starts_with("oidc:");
+    if path == keys::AUTH_OIDC_USERS.path && keys::items(list).any(is_unmatchable) {
+        return Err("needs the claim's values without oidc:, each with at most one *".to_owned());
+    }
+    Ok(())
+}
+
 struct Reader<'a> {
     written: &'a Written,
     /// What was written, less the values that do not fit their key's kind.
@@ -137,7 +177,7 @@ impl Reader<'_> {
                 && let Err(problem) = check_kind(key, &entry.text)
             {
                 self.refuse(key.path, problem);
-                Arc::make_mut(&mut self.valid.0).remove(key.path);
+                Arc::make_mut(&mut self.valid.entries).remove(key.path);
             }
         }
     }
@@ -233,17 +273,11 @@ impl Reader<'_> {
         }
     }
 
-    /// Kafka's `super.users` syntax would be one name that nobody has.
-    fn admins(&mut self) {
-        let is_kafkas = |name: &str| name.contains(';') || name.trim().starts_with("User:");
-        if let Some(admins) = self.get(keys::AUTH_ADMINS)
-            && admins.split(',').any(is_kafkas)
-        {
-            let names = admins.replace("User:", "").replace(';', ",");
-            let problem = format!(
-                "has Kafka's super.users syntax: write user names with commas between, as in {names:?}"
-            );
-            self.refuse(keys::AUTH_ADMINS.path, problem);
+    fn users(&mut self) {
+        for key in [keys::AUTH_ADMINS, keys::AUTH_OIDC_USERS] {
+            if let Err(problem) = check_names(key.path, &self.get(key).unwrap_or_default()) {
+                self.refuse(key.path, problem);
+            }
         }
     }
 

@@ -7,6 +7,7 @@
 
 mod args;
 mod check;
+mod exposure;
 mod kafka;
 pub mod keys;
 mod log_level;
@@ -17,6 +18,8 @@ pub mod units;
 mod written;
 
 pub use args::ServeArgs;
+pub use check::check_shared;
+pub use exposure::{check_exposure, has_open_peer_port};
 pub use kafka::kafka_listeners;
 pub(crate) use log_level::LogLevel;
 pub use memory::{cgroup_limit, memory_for_replicas};
@@ -27,7 +30,7 @@ pub use units::HostPort;
 pub use units::{format_duration, format_size};
 pub use written::{Origin, Written};
 
-pub(crate) use print::without_credentials;
+pub use print::without_credentials;
 
 use imprint_proto::ids::NodeId;
 use std::{
@@ -50,6 +53,8 @@ pub struct NodeConfig {
     pub listeners: Vec<Listener>,
     pub peer: Listener,
     pub http: HostPort,
+    /// The listen addresses that nobody chose. A wildcard among them stands for loopback and the advertised addresses.
+    pub defaulted: Vec<HostPort>,
     pub log: LogConfig,
     pub raft: RaftConfig,
     pub storage: StorageConfig,

@@ -9,6 +9,14 @@ use crate::config::LogFormat;
 use imprint_proto::v1;
 use std::{collections::BTreeMap, fmt::Write as _};
 
+/// Keys whose default, once written, would open the node to more than it does unwritten.
+const CHOICES: [&str; 4] = [
+    keys::AUTH_REQUIRED.path,
+    keys::LISTEN_CLIENT.path,
+    keys::LISTEN_PEER.path,
+    keys::LISTEN_HTTP.path,
+];
+
 /// Writes `config` as a TOML file; comments say where each value came from.
 pub fn print(config: &NodeConfig, written: &Written) -> String {
     let mut out = String::new();
@@ -24,6 +32,10 @@ pub fn print(config: &NodeConfig, written: &Written) -> String {
             .entries
             .get(key.path)
             .map_or(Origin::Default, |entry| entry.origin.clone());
+        if matches!(origin, Origin::Default) && CHOICES.contains(&key.path) {
+            let _ = writeln!(out, "# {name} is not set");
+            continue;
+        }
         let _ = match (held.get(key.path), settings.text(key.path)) {
             (Some(Some(value)), _) => writeln!(out, "{name} = {value} # {origin}"),
             (Some(None), _) => writeln!(out, "# {name} follows from the size of the disk"),
@@ -49,7 +61,7 @@ pub fn effective(config: &NodeConfig, settings: &Settings) -> Vec<v1::NodeSettin
             Some(value) => value.map(unquoted),
             None => settings.text(key.path).map(without_credentials),
         };
-        let origin = match settings.0.get(key.path).map(|entry| &entry.origin) {
+        let origin = match settings.entries.get(key.path).map(|entry| &entry.origin) {
             None | Some(Origin::Default) => String::new(),
             // The rest of `--set` repeats the value, credentials included.
             Some(Origin::Flag(flag)) => {
@@ -72,7 +84,7 @@ pub fn effective(config: &NodeConfig, settings: &Settings) -> Vec<v1::NodeSettin
 }
 
 /// Drops the user info and the query of a URL, either of which may be a secret.
-pub(crate) fn without_credentials(text: &str) -> String {
+pub fn without_credentials(text: &str) -> String {
     let Some((scheme, rest)) = text.split_once("://") else {
         return text.to_owned();
     };

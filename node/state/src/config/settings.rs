@@ -1,22 +1,75 @@
 //! The value of every node setting, by key.
 //!
-//! [`super::NodeConfig`] is built from these. It is a public struct that cannot gain fields, so the node reads every key that
-//! it lacks with `Settings::get` and a constant of [`keys`]. The methods that take a name are for other crates.
+//! [`super::NodeConfig`] is built from these, and the node reads every key that it lacks with `Settings::get` and a constant of [`keys`].
 
 use super::{
     ConfigErrors, HostPort, ServeArgs, Written, keys, load, units,
-    written::{Entry, Text},
+    written::{Entry, Origin, Text},
 };
+use parking_lot::RwLock;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// Validated settings. A key that was not set has its declared default.
 #[derive(Debug, Clone, Default)]
-pub struct Settings(pub(super) Arc<BTreeMap<&'static str, Entry>>);
+pub struct Settings {
+    /// The node's own values. Only [`Settings::get`] looks beyond them.
+    pub(super) entries: Arc<BTreeMap<&'static str, Entry>>,
+    /// The same with the cluster's values, shared among clones.
+    in_force: Option<Arc<RwLock<Settings>>>,
+}
 
 impl Settings {
     /// The settings of a configuration that [`load`] accepted.
     pub fn of(written: &Written) -> Self {
-        Self(Arc::new(written.entries.clone()))
+        Self {
+            entries: Arc::new(written.entries.clone()),
+            in_force: None,
+        }
+    }
+
+    /// The node's own settings with another value, which is not checked. An empty one is no value.
+    #[must_use]
+    pub fn with(&self, path: &'static str, value: String) -> Self {
+        let mut own = self.own();
+        let origin = own.entries.get(path).map(|entry| entry.origin.clone());
+        let entry = Entry {
+            text: Text::One(value),
+            origin: origin.unwrap_or(Origin::Default),
+        };
+        Arc::make_mut(&mut own.entries).insert(path, entry);
+        own
+    }
+
+    /// Without the cluster's values.
+    #[must_use]
+    pub fn own(&self) -> Self {
+        Self {
+            entries: Arc::clone(&self.entries),
+            in_force: None,
+        }
+    }
+
+    /// The node's own values of the cluster's keys, canonical.
+    pub fn shared_values(&self) -> BTreeMap<String, String> {
+        let value = |key: &keys::Key| key.canonical(self.text(key.path).unwrap_or_default());
+        let values = keys::shared().map(|(key, _)| (key.path.to_owned(), value(key)));
+        values.collect()
+    }
+
+    /// Settings that follow [`Settings::put_in_force`], as their clones do.
+    #[must_use]
+    pub fn live(&self) -> Self {
+        Self {
+            in_force: Some(Arc::new(RwLock::new(self.own()))),
+            ..self.own()
+        }
+    }
+
+    pub fn put_in_force(&self, values: impl Iterator<Item = (&'static str, String)>) {
+        let all = values.fold(self.own(), |all, (path, value)| all.with(path, value));
+        if let Some(in_force) = &self.in_force {
+            *in_force.write() = all;
+        }
     }
 
     /// Validates pairs of key and value, as `--set` does.
@@ -31,29 +84,32 @@ impl Settings {
 
     #[doc(hidden)]
     pub fn get<T>(&self, key: keys::Typed<T>) -> T {
-        (key.read)(self, key.path)
+        match &self.in_force {
+            Some(in_force) => (key.read)(&in_force.read(), key.path),
+            None => (key.read)(self, key.path),
+        }
     }
 
     /// Whether the operator has set the key, if only to its default.
     #[doc(hidden)]
     pub fn is_given<T>(&self, key: keys::Typed<T>) -> bool {
-        self.0
+        self.entries
             .get(key.path)
-            .is_some_and(|entry| entry.origin != super::written::Origin::Default)
+            .is_some_and(|entry| entry.origin != Origin::Default)
     }
 
     pub(super) fn list(&self, key: &str) -> Vec<String> {
-        match self.0.get(key).map(|entry| &entry.text) {
+        match self.entries.get(key).map(|entry| &entry.text) {
             Some(Text::Many(items)) => items.clone(),
             Some(Text::One(item)) => vec![item.clone()],
             None => Vec::new(),
         }
     }
 
-    /// The value as written; `None` if it is empty.
+    /// The node's own value as written; `None` if it is empty.
     pub fn text(&self, key: &str) -> Option<&str> {
         debug_assert!(keys::find(key).is_some(), "{key} is not declared");
-        let text = match self.0.get(key).map(|entry| &entry.text) {
+        let text = match self.entries.get(key).map(|entry| &entry.text) {
             Some(Text::One(text)) => text.as_str(),
             _ => keys::find(key)?.default,
         };

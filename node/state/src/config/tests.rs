@@ -201,6 +201,7 @@ fn what_is_printed_reads_back_the_same() {
     let printed = print(&config, &written);
     let again = from_file(&printed).unwrap_or_else(|error| panic!("{error}\n{printed}"));
     assert_eq!(format!("{config:?}"), format!("{again:?}"));
+    assert!(printed.contains("# required is not set"), "{printed}");
     assert!(
         printed.contains("# environment variable IMPRINT_SEEDS"),
         "{printed}"

@@ -94,6 +94,7 @@ const FOREIGN_VARIABLES: &[&str] = &[
     "IMPRINT_USER",
     "IMPRINT_PASSWORD",
     "IMPRINT_TOKEN",
+    "IMPRINT_ALLOW_PLAINTEXT_LOGIN",
 ];
 
 impl Written {

@@ -23,10 +23,10 @@ impl ControllerState {
         names.any(|deleted| deleted == name)
     }
 
-    /// Called after each command, with the users from before it.
+    /// Called after each command that has changed users, with those from before it.
     pub(super) fn note_deleted_users(&mut self, before: &Users) {
         let users = &self.sections.users;
-        if users.revision == before.revision || !self.versions.is_on(DELETED_USERS) {
+        if !self.versions.is_on(DELETED_USERS) {
             return;
         }
         let names = &mut Arc::make_mut(&mut self.sections.deleted_users).names;

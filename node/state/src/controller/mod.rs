@@ -15,6 +15,7 @@
 //! This module knows no file, socket or openraft type, and never reads a clock or a random number.
 
 pub mod assignment;
+pub mod cluster_settings;
 pub mod command;
 pub mod configs;
 pub mod custody;
@@ -25,6 +26,7 @@ pub mod deletion;
 pub mod epochs;
 pub mod former_replication;
 pub mod kafka_access;
+pub mod listeners;
 pub(crate) mod machine;
 pub mod maintenance;
 pub mod members;
@@ -42,6 +44,7 @@ pub mod redundancy;
 mod registry;
 pub mod restore;
 pub mod roster;
+pub mod rotation;
 mod schemas;
 mod setting_values;
 pub mod settings;

@@ -86,7 +86,11 @@ impl StoredMutation {
             Err(Failure::new(Reason::FeatureInactive, message))
         };
         if result.is_ok() {
-            changed.note_deleted_users(&state.sections.users);
+            if changed.sections.users.revision != state.sections.users.revision {
+                changed.note_deleted_users(&state.sections.users);
+                changed.end_void_rotations();
+            }
+            changed.forget_removed_nodes_settings();
             *state = changed;
         }
         ForwardReply(result).encode().concat().into()

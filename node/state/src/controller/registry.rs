@@ -33,6 +33,7 @@ pub(super) const MUTATIONS: &[Handler] = &[
     Handler::of::<super::kafka_access::ChangeBindings>(),
     Handler::of::<super::kafka_access::ChangeCredentials>(),
     Handler::of::<super::kafka_access::ChangeQuotas>(),
+    Handler::of::<super::rotation::RotatePassword>(),
     // 80 to 99: the Kafka protocol.
     Handler::of::<super::configs::ChangeConfigs>(),
     // 100 to 119: transactions.
@@ -80,6 +81,10 @@ pub(super) const MUTATIONS: &[Handler] = &[
     Handler::of::<super::standby::NoteFollowed>(),
     Handler::of::<super::standby::FollowUsers>(),
     Handler::of::<super::standby::FollowQueues>(),
+    // 240 to 259: the cluster's settings.
+    Handler::of::<super::cluster_settings::ReportSettings>(),
+    Handler::of::<super::cluster_settings::ChangeSettings>(),
+    Handler::of::<super::cluster_settings::RestoreSettings>(),
 ];
 
 macro_rules! sections {
@@ -128,4 +133,6 @@ sections! {
     factor_origins: super::default_replication::FactorOrigins,
     former_replication: super::former_replication::FormerReplication,
     deleted_users: super::deleted_users::DeletedUsers,
+    rotations: super::rotation::Rotations,
+    cluster_settings: super::cluster_settings::ClusterSettings,
 }

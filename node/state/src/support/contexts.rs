@@ -24,6 +24,9 @@ pub struct Profile {
     pub user: Option<String>,
     pub password: Option<String>,
     pub token: Option<String>,
+    /// Credentials may cross the network without TLS.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub allow_plaintext_login: bool,
     /// The context exists only while a process holds a lock on its file; see [`Store::put_temporary`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub temporary: bool,
@@ -47,6 +50,7 @@ impl Profile {
         self.tls_cert = self.tls_cert.or(lower.tls_cert);
         self.tls_ca = self.tls_ca.or(lower.tls_ca);
         self.tls |= lower.tls;
+        self.allow_plaintext_login |= lower.allow_plaintext_login;
         self
     }
 

@@ -1,15 +1,18 @@
-//! Files that the command line writes for its user: keys, certificates, contexts and support bundles. Errors name the path.
+//! Files that other users must not read: keys, contexts, support bundles, and a node's directories. Errors name the path.
 
 use crate::support::text_file;
+use rustix::{fs::Mode, process::umask};
 use std::{
     fs::{self, DirBuilder, File},
     io::{self, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
     path::Path,
 };
 
 pub const SECRET: u32 = 0o600;
 pub const PUBLIC: u32 = 0o644;
+/// The permissions of those who are neither the owner nor in the group.
+pub const OTHERS: u16 = 0o007;
 const MAX_BYTES: u64 = 1 << 20;
 
 /// Replaces a file atomically. It has `mode` from its first byte, and new directories are the owner's alone.
@@ -32,6 +35,27 @@ pub fn write(path: &Path, content: &(impl AsRef<[u8]> + ?Sized), mode: u32) -> i
         let _ = fs::remove_file(&temporary);
         named(path, &error)
     })
+}
+
+/// From now on, what this process creates has none of these permissions either.
+pub fn withhold(permissions: u16) {
+    let withheld = Mode::from_raw_mode(permissions.into());
+    umask(umask(withheld) | withheld);
+}
+
+/// Takes all permissions from others on a directory, if it exists. One that belongs to another user, as a mounted volume may, cannot
+/// be changed, and its entries are closed instead. Blocks.
+pub fn close_to_others(dir: &Path) -> io::Result<()> {
+    let close = |path: &Path| match fs::metadata(path)?.permissions().mode() {
+        mode if mode & u32::from(OTHERS) == 0 => Ok(()),
+        mode => fs::set_permissions(path, fs::Permissions::from_mode(mode & !u32::from(OTHERS))),
+    };
+    let close_entries = || fs::read_dir(dir)?.try_for_each(|entry| close(&entry?.path()));
+    match close(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(_) => close_entries().map_err(|error| named(dir, &error)),
+        closed => closed,
+    }
 }
 
 /// Reads a small text file or a pipe.

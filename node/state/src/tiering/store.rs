@@ -132,6 +132,9 @@ impl Opener {
     fn open(&self) -> Result<Client, BucketError> {
         let (opened, directory) = match super::location(&self.url).map_err(unavailable)? {
             Location::Directory(path) => {
+                if let Err(error) = crate::support::private_file::close_to_others(path.as_ref()) {
+                    tracing::warn!(%error, "other users of this machine can read the bucket's directory");
+                }
                 let opened = Opened::directory(&path);
                 let opened = opened.map_err(|error| unavailable(format!("{path}: {error}")))?;
                 (opened, Some(path.into()))

@@ -167,6 +167,10 @@ pub const LINK_DEFAULTS: &str = "link-defaults";
 pub const READER_SAFEGUARDS: &str = "reader-safeguards";
 /// The controller remembers the names of deleted users.
 pub const DELETED_USERS: &str = "deleted-users";
+/// The controller holds the settings that must be equal on all nodes.
+pub const CLUSTER_SETTINGS: &str = "cluster-settings";
+/// A user's old password can stay valid for a while.
+pub const PASSWORD_ROTATION: &str = "password-rotation";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -505,6 +509,18 @@ pub const FEATURES: &[Feature] = &[
         since: 9,
         always: true,
         about: "a deleted user's name is used again only with consent, since their client certificates would work again",
+    },
+    Feature {
+        name: CLUSTER_SETTINGS,
+        since: 9,
+        always: true,
+        about: "logins, limits and defaults are settings of the cluster, which a command can change",
+    },
+    Feature {
+        name: PASSWORD_ROTATION,
+        since: 9,
+        always: true,
+        about: "an old password can stay valid for a while beside the new one",
     },
 ];
 

@@ -53,12 +53,15 @@ impl Sites {
 
     /// Waits for group offsets that were read at the source after this call.
     fn until_checkpoint(&self) {
-        let called = std::time::Instant::now();
-        eventually!(blocking, "a later checkpoint is stored", {
-            let waited = called.elapsed().as_millis();
-            let age = self.here.json("mirror status")[0]["checkpoint_age_ms"].as_u64();
-            age.is_some_and(|age| u128::from(age) < waited)
-        });
+        // The first may have been read before the call, and groups take their positions after it is stored.
+        for _ in 0..3 {
+            let called = std::time::Instant::now();
+            eventually!(blocking, "a later checkpoint is stored", {
+                let waited = called.elapsed().as_millis();
+                let age = self.here.json("mirror status")[0]["checkpoint_age_ms"].as_u64();
+                age.is_some_and(|age| u128::from(age) < waited)
+            });
+        }
     }
 
     /// The link can no longer reach its source, as if that were lost.

@@ -38,11 +38,11 @@ async fn every_console_route_follows_its_rule() {
                 continue;
             }
             Some("delete-group") => &[(Admin, Group)],
-            Some("grant" | "revoke") => &[(Admin, Cluster)],
+            Some("grant" | "revoke" | "update-cluster-config") => &[(Admin, Cluster)],
             Some("verify" | "update-topic" | "delete-topic") => &[(Admin, Topic)],
             Some("group") => &[(Describe, Group)],
             Some("messages" | "message" | "search" | "search-range") => &[(Read, Topic)],
-            Some("node" | "mirrors") => &[(Describe, Cluster)],
+            Some("node" | "mirrors" | "cluster-config") => &[(Describe, Cluster)],
             Some("transaction") => &[(Describe, TransactionalId)],
             Some("create-topic") => &[(Create, Topic)],
             Some("produce") => &[(Write, Topic)],

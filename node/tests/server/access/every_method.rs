@@ -36,7 +36,7 @@ fn rule(service: &str, method: &str) -> Option<&'static [Need]> {
         ("Transaction", "CommitOffsets") => &[(Write, TransactionalId), (Read, Group), (Read, Topic)],
         ("Transaction", "Describe") => &[(Describe, TransactionalId)],
         ("Admin", "GetFeatures") | ("Mirror", "ListLinks") | ("Member", "ListMembers" | "ListMoves")
-        | ("Operations", "PlanRebalance" | "CanStop" | "GetReplicationStatus" | "GetTiering" | "DescribeNode") => &[(Describe, Cluster)],
+        | ("Operations", "PlanRebalance" | "CanStop" | "GetReplicationStatus" | "GetTiering" | "DescribeNode" | "GetClusterConfig") => &[(Describe, Cluster)],
         ("Schema", "ListSubjects" | "GetSchema" | "FindSchema" | "CheckSchema") => &[(Read, Topic)],
         ("Schema", "RegisterSchema") => &[(Write, Topic)],
         ("Schema", "DeleteSchema" | "ConfigureSchemas") => &[(Admin, Topic)],

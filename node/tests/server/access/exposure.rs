@@ -32,7 +32,6 @@ async fn a_node_warns_only_beyond_loopback_without_authentication() {
         let broker = Broker::start_with(1, &[("auth.required", required)]).await;
         let parts = ServerParts {
             core: Arc::clone(broker.cluster.nodes[0].core()),
-            connections: Arc::new(Semaphore::new(1)),
             calls: Arc::new(Semaphore::new(1)),
         };
         let file = tempfile::NamedTempFile::new().unwrap();

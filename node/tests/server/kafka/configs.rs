@@ -495,6 +495,57 @@ async fn share_group_configs_are_checked_and_default_to_node_settings() {
     );
     assert_eq!(
         synonyms(wire, BROKER, &default).await,
-        format!("5:{default}=7000")
+        format!("4:{default}=7000")
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_defaults_of_all_brokers_are_the_clusters_settings_and_change_only_new_topics() {
+    let (broker, mut wire) = with_topic().await;
+    let edits = [
+        ("log.retention.ms", Some("3600000")),
+        ("num.io.threads", Some("9")),
+        ("num.partitions", Some("4")),
+    ];
+    assert_eq!(
+        alter(&mut wire, ALL_BROKERS, &edits).await,
+        (0, String::new())
+    );
+    for resource in [ALL_BROKERS, BROKER] {
+        assert_eq!(
+            synonyms(&mut wire, resource, "log.retention.ms").await,
+            "3:log.retention.ms=3600000"
+        );
+    }
+    broker.create_topic("new", 1).await;
+    assert!(
+        synonyms(&mut wire, (2, "new"), "retention.ms")
+            .await
+            .starts_with("1:retention.ms=3600000")
+    );
+    assert_eq!(
+        synonyms(&mut wire, T, "retention.ms").await,
+        "5:log.retention.ms=-1"
+    );
+    let (code, message) = alter(&mut wire, BROKER, &edits[2..]).await;
+    assert!(
+        code == 42 && message.contains("--entity-default"),
+        "{message}"
+    );
+    let partly_wrong = [("num.partitions", Some("8")), ("num.io.threads", Some("x"))];
+    assert_ne!(alter(&mut wire, ALL_BROKERS, &partly_wrong).await.0, 0);
+    assert_eq!(
+        synonyms(&mut wire, BROKER, "num.partitions").await,
+        "3:num.partitions=4"
+    );
+    assert_eq!(
+        alter(&mut wire, ALL_BROKERS, &[("num.partitions", None)])
+            .await
+            .0,
+        0
+    );
+    assert_eq!(
+        synonyms(&mut wire, BROKER, "num.partitions").await,
+        "5:num.partitions=1"
     );
 }

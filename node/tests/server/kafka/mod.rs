@@ -94,6 +94,12 @@ impl Broker {
             {
                 config.max_version = version.parse().expect("a number");
             }
+            if let Some((_, limit)) = settings
+                .iter()
+                .find(|(key, _)| *key == "limits.max_connections")
+            {
+                config.limits.max_connections = limit.parse().expect("a number");
+            }
             let rack = format!("rack-{}", config.node_id);
             let listeners = format!(
                 "127.0.0.1:0,other=127.0.0.1:0@node-{}.invalid:0",

@@ -388,6 +388,7 @@ impl Checker<'_> {
             crate::datadir::restored::TIERING_HOLD,
             crate::datadir::restored::TIME_FILE_NAME,
             crate::datadir::expiry_time::FILE_NAME,
+            crate::datadir::SETTINGS,
             RESERVE,
         ];
         for name in names {

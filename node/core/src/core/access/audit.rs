@@ -150,6 +150,10 @@ impl AuditLog {
         failure
     }
 
+    pub(super) fn count_refusal(&self, label: &'static str) {
+        self.metrics.refused(label);
+    }
+
     /// The same with a detail that the client does not get.
     pub fn refused_with(&self, principal: &Principal, failure: &Failure, detail: &str) {
         let (label, lines) = match failure.subreason() {
@@ -179,7 +183,7 @@ impl Access {
         details: Vec<String>,
     ) -> Action {
         Action((!details.is_empty()).then(|| {
-            let repeats = (!self.required).then(|| Arc::clone(&self.audit.repeats));
+            let repeats = (!self.is_required()).then(|| Arc::clone(&self.audit.repeats));
             Box::new(Pending {
                 node: self.audit.node,
                 principal: principal.clone(),

@@ -6,11 +6,13 @@
 //! also confirms that the login still holds, so there is nothing to invalidate after a revocation.
 
 mod audit;
+mod connections;
 mod export;
 mod passwords;
 mod producers;
 mod quota;
 pub(super) mod rules;
+mod setup;
 mod staleness;
 
 pub use audit::Action;
@@ -24,11 +26,13 @@ use super::CoreParts;
 use crate::{
     access::{
         AuthMethod, Login, Principal, Resource, Right,
-        bindings::Verdict,
+        bindings::{Requester, Verdict},
+        connections::Connections,
         policy::Policy,
         users::{Users, is_sso},
     },
-    config::{Settings, keys},
+    backend::ClusterView,
+    config::Settings,
     controller::ControllerState,
     failure::{Failure, Reason, Subreason},
     oidc::Provider,
@@ -43,8 +47,9 @@ const RECHECK_EVERY: Duration = Duration::from_millis(500);
 
 /// Decides what clients may do on this node.
 pub struct Access {
-    required: bool,
-    superusers: Vec<String>,
+    setup: setup::Setup,
+    cluster: Arc<dyn ClusterView>,
+    pub connections: Arc<Connections>,
     controller: watch::Receiver<Arc<ControllerState>>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) passwords: passwords::Passwords,
@@ -56,14 +61,10 @@ pub struct Access {
 
 impl Access {
     pub(super) fn new(parts: &CoreParts, settings: &Settings) -> Self {
-        let superusers = settings.get(keys::AUTH_ADMINS).unwrap_or_default();
-        let superusers = superusers
-            .split(',')
-            .map(str::trim)
-            .filter(|name| !name.is_empty());
         Self {
-            required: settings.get(keys::AUTH_REQUIRED),
-            superusers: superusers.map(str::to_owned).collect(),
+            setup: setup::Setup::new(settings),
+            cluster: Arc::clone(&parts.cluster),
+            connections: Connections::new(parts.limits.max_connections),
             controller: parts.controller.clone(),
             clock: Arc::clone(&parts.clock),
             passwords: passwords::Passwords::new(),
@@ -74,22 +75,13 @@ impl Access {
         }
     }
 
-    pub fn is_required(&self) -> bool {
-        self.required
-    }
-
-    /// Whether `auth.admins` has this name.
-    pub fn is_admin(&self, user: &str) -> bool {
-        self.superusers.iter().any(|name| name == user)
-    }
-
     /// Admits a request: checks its rule and its user's write quota. The caller reports the result to the [`Action`].
     pub fn admit(&self, request: &dyn Rule, context: &CallContext) -> Result<Action, Failure> {
         let Some(principal) = context.principal() else {
             return Ok(Action::default());
         };
         self.check(context, &request.needs(principal))?;
-        if self.required {
+        if self.is_required() {
             self.take_write_quota(context, request.written_bytes())?;
         }
         Ok(self.begin_audit(principal, request, request.actions()))
@@ -109,6 +101,7 @@ impl Access {
             let message = "the token expired during the call; call again with a new one";
             return Err(Failure::new(Reason::NotReady, message));
         }
+        self.check_settings_known(principal, needs)?;
         self.decide(principal, needs)
             .map_err(|failure| self.audit.refused(principal, failure))
     }
@@ -154,15 +147,19 @@ impl Access {
         policy.is_some_and(|policy| policy.verdict(right, resource) == Verdict::Denied)
     }
 
-    /// Completes once [`Access::check`] fails, on a node that requires authentication. Safe to cancel.
+    /// Completes once [`Access::check`] fails, for a client that has logged in or has to. Safe to cancel.
     pub async fn revoked(&self, context: &CallContext, needs: &[Need<'_>]) -> Failure {
-        while self.client(context).is_some() {
+        match context.principal() {
+            None => std::future::pending().await,
+            Some(client) if client.login.is_none() => self.until_required().await,
+            Some(_) => {}
+        }
+        loop {
             if let Err(failure) = self.check(context, needs) {
                 return failure;
             }
             tokio::time::sleep(RECHECK_EVERY).await;
         }
-        std::future::pending().await
     }
 
     /// Kafka's rule for an idempotent producer's id: the right to write some topic, or IDEMPOTENT_WRITE.
@@ -181,7 +178,7 @@ impl Access {
     pub fn warn_if_exposed(&self, listener: &dyn Listener) {
         if let Ok(address) = listener.local_addr()
             && !address.ip().to_canonical().is_loopback()
-            && !self.required
+            && !self.is_required()
         {
             tracing::warn!(
                 %address,
@@ -193,15 +190,11 @@ impl Access {
 
     /// The client behind a request, on a node that requires authentication.
     pub(super) fn client<'a>(&self, context: &'a CallContext) -> Option<&'a Principal> {
-        context.principal().filter(|_| self.required)
+        context.principal().filter(|_| self.is_required())
     }
 
     pub(super) fn users(&self) -> Arc<Users> {
         Arc::clone(&self.controller.borrow().sections.users)
-    }
-
-    pub(super) fn is_superuser(&self, user: &str) -> bool {
-        self.superusers.iter().any(|name| name == user)
     }
 
     /// `None` for a superuser, whom no ACL binds.
@@ -213,23 +206,64 @@ impl Access {
         let is_bound = principal.user().is_none_or(|user| !self.is_superuser(user));
         is_bound.then(|| Policy {
             users,
-            who: principal.requester(),
-            open: !self.required,
+            who: Requester {
+                is_outsider: principal
+                    .user()
+                    .is_some_and(|user| self.is_outsider(user, users)),
+                ..principal.requester()
+            },
+            open: !self.is_required(),
         })
     }
 
     /// As [`Access::check`], for a user who is not calling: nothing is logged.
     pub fn decide(&self, principal: &Principal, needs: &[Need<'_>]) -> Result<(), Failure> {
+        self.check_settings_known(principal, needs)?;
+        let is_closed = self.is_required() || self.is_guarded(principal, needs)?;
+        self.decide_as(is_closed, principal, needs)
+    }
+
+    /// As on a node that requires logins, or one that does not.
+    fn decide_as(
+        &self,
+        is_closed: bool,
+        principal: &Principal,
+        needs: &[Need<'_>],
+    ) -> Result<(), Failure> {
         let users = self.users();
-        if self.required {
+        let has_secret = |login: &Login| {
+            matches!(
+                login.method,
+                AuthMethod::Password { .. } | AuthMethod::Token { .. }
+            )
+        };
+        if is_closed || principal.login.as_ref().is_some_and(has_secret) {
             self.check_login(principal, &users)?;
         }
         let Some(policy) = self.policy(principal, &users) else {
             return Ok(());
         };
+        let policy = Policy {
+            open: !is_closed,
+            ..policy
+        };
         needs
             .iter()
             .try_for_each(|&(right, resource)| policy.check(right, resource))
+    }
+
+    /// Whether the client could change the cluster's settings of logins by its grants alone.
+    pub(super) fn is_granted_cluster(&self, client: &Principal) -> bool {
+        let policy = Policy {
+            users: &self.users(),
+            who: Requester {
+                is_outsider: true,
+                ..client.requester()
+            },
+            open: false,
+        };
+        let may = |right| policy.check(right, Resource::Cluster).is_ok();
+        client.login.is_some() && may(Right::Alter) && may(Right::AlterConfigs)
     }
 
     fn check_login(&self, principal: &Principal, users: &Users) -> Result<(), Failure> {
@@ -266,9 +300,14 @@ impl Access {
     fn holds(&self, login: &Login, users: &Users) -> bool {
         let name = &*login.user;
         match &login.method {
-            AuthMethod::Password { id } => self
-                .passwords_of(name, users)
-                .any(|password| password.has_id(id)),
+            AuthMethod::Password { id } => {
+                self.passwords_of(name, users)
+                    .any(|password| password.has_id(id))
+                    || self
+                        .old_passwords(name)
+                        .iter()
+                        .any(|password| password.has_id(id))
+            }
             AuthMethod::Token { id } => users
                 .tokens
                 .get(id)

@@ -6,7 +6,7 @@ use crate::{
         Principal,
         password::PasswordRecord,
         rate::FailedLogins,
-        users::{UserRecord, Users, is_sso},
+        users::{UserRecord, Users},
     },
     failure::{Failure, Subreason},
     oidc::Verified,
@@ -80,8 +80,18 @@ pub(in crate::core) fn anonymous() -> Failure {
 
 impl Access {
     pub(in crate::core) fn password_from_file(&self, user: &str) -> Option<&PasswordRecord> {
-        let first = self.superusers.iter().find(|name| !is_sso(name))?;
-        self.passwords.from_file.get().filter(|_| first == user)
+        self.passwords
+            .from_file
+            .get()
+            .filter(|_| self.has_password_file(user))
+    }
+
+    /// Those that `--keep-old` has left valid.
+    pub(in crate::core) fn old_passwords(&self, user: &str) -> Vec<PasswordRecord> {
+        let state = self.controller.borrow();
+        let old = state.old_passwords(user, self.clock.now_micros());
+        let old = old.filter(|_| self.password_from_file(user).is_none());
+        old.map(|(record, _)| record.clone()).collect()
     }
 
     /// The latest first.

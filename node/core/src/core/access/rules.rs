@@ -127,6 +127,26 @@ pub(crate) fn to_update_user(
     }
 }
 
+pub(crate) fn to_rotate_password(name: &str, caller: &Principal) -> Vec<Need<'static>> {
+    let replacement = v1::UpdateUserRequest {
+        name: name.to_owned(),
+        ..Default::default()
+    };
+    to_update_user(&replacement, caller)
+}
+
+/// Whoever can change the settings of logins can get every right.
+pub(crate) fn to_configure_cluster(request: &v1::UpdateClusterConfigRequest) -> Vec<Need<'static>> {
+    let mut names = request.set.keys().chain(&request.unset);
+    let logins = names
+        .any(|name| name.starts_with("auth."))
+        .then_some((Alter, Cluster));
+    [(AlterConfigs, Cluster)]
+        .into_iter()
+        .chain(logins)
+        .collect()
+}
+
 /// The handlers refuse a request without a producer.
 pub(crate) fn to_write_as(producer: Option<&v1::TransactionalIdentity>) -> Option<Need<'_>> {
     producer.map(|producer| (Write, TransactionalId(&producer.transactional_id)))

@@ -20,7 +20,7 @@ impl Staleness {
     /// `None` if the setting is off.
     pub fn of(settings: &Settings) -> Option<Self> {
         let limit = settings.get(keys::AUTH_MAX_STALENESS);
-        (settings.get(keys::AUTH_REQUIRED) && !limit.is_zero()).then(|| Self {
+        (!limit.is_zero()).then(|| Self {
             limit,
             confirmed: Mutex::new(Instant::now()),
         })
@@ -31,7 +31,9 @@ impl Access {
     /// Fails with a retriable error while the stored users may be too old to go by.
     pub(in crate::core) fn check_fresh(&self) -> Result<(), Failure> {
         match &self.staleness {
-            Some(Staleness { limit, confirmed }) if confirmed.lock().elapsed() > *limit => {
+            Some(Staleness { limit, confirmed })
+                if self.is_required() && confirmed.lock().elapsed() > *limit =>
+            {
                 let message = format!(
                     "this node has not reached the controller for over {limit:?} ({}), so it can't check users",
                     keys::AUTH_MAX_STALENESS

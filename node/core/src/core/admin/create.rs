@@ -26,15 +26,15 @@ impl Admin {
         context: &CallContext,
     ) -> Result<Arc<TopicRecord>, Failure> {
         let create = self.create_command(request, context).await?;
-        if dry_run || !self.node.controller().sections.mirrors.links.is_empty() {
-            Box::pin(self.router.catch_up_with_controller(context)).await?;
-        }
         self.node.check_name_is_free(&create.name, context)?;
         let count = create.partitions;
         if !self.node.controller().topics.contains_key(&create.name) {
             let replicas = assignments
                 .first()
                 .map_or(create.replication as usize, Vec::len);
+            if replicas > 0 {
+                self.node.check_min_replication(replicas)?;
+            }
             min_insync::check("settings", &create.settings, replicas).map_err(invalid)?;
             let wide = self.check_wide("partitions", count, count, create.replication, context);
             Box::pin(wide).await?;

@@ -38,8 +38,6 @@ pub(crate) struct Admin {
     room: Arc<RoomBoard>,
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
-    /// For topics that do not set their own.
-    segment_bytes: u64,
     verifications: verification::Verifications,
     hashings: hashing::Hashings,
     object_checks: objects::ObjectChecks,
@@ -61,7 +59,6 @@ impl Admin {
             room: Arc::clone(&base.parts.room),
             clock: Arc::clone(&base.parts.clock),
             entropy: Arc::clone(&base.parts.entropy),
-            segment_bytes: base.parts.segment_bytes,
             verifications: Polled::new(verification::MAX_VERIFICATIONS, base.node.stopping()),
             hashings: Polled::new(hashing::MAX_HASHINGS, base.node.stopping()),
             object_checks: Polled::new(objects::MAX_OBJECT_CHECKS, base.node.stopping()),

@@ -72,9 +72,11 @@ impl Admin {
             .and_then(|()| settings::canonical("settings", &given))
             .map_err(invalid)?;
         self.check_batch_bytes("settings", &settings)?;
-        settings::write_out_roll(&mut settings, self.segment_bytes);
         self.node.check_formed()?;
         self.control.wait_all_registered(context).await?;
+        // The topic keeps the defaults, so they must be current.
+        Box::pin(self.router.catch_up_with_controller(context)).await?;
+        self.write_out_defaults(&mut settings);
         self.need_bucket("settings", &settings, context).await?;
         self.need_features(&settings, &[], context).await?;
         Box::pin(self.await_initial_features(context)).await;
@@ -105,7 +107,40 @@ impl Admin {
         }
     }
 
+    fn write_out_defaults(&self, topic: &mut settings::Settings) {
+        let cluster = &self.node.settings;
+        let policy = cluster.get(keys::TOPICS_DEFAULT_CLEANUP_POLICY);
+        let defaults = [
+            (
+                settings::RETENTION_MS,
+                cluster
+                    .get(keys::TOPICS_DEFAULT_RETENTION)
+                    .map(|it| it.as_millis().to_string()),
+            ),
+            (
+                settings::RETENTION_BYTES,
+                cluster
+                    .get(keys::TOPICS_DEFAULT_RETENTION_BYTES)
+                    .map(|it| it.to_string()),
+            ),
+            (
+                settings::CLEANUP_POLICY,
+                policy.filter(|it| it != settings::CLEANUP_POLICY.default),
+            ),
+        ];
+        for (row, value) in defaults {
+            if let Some(value) = value {
+                topic.entry(row.name.to_owned()).or_insert(value);
+            }
+        }
+        settings::write_out_roll(topic, self.node.segment_bytes());
+    }
+
     fn replication_for(&self, requested: u32) -> u32 {
+        let least = self.node.settings.get(keys::TOPICS_MIN_REPLICATION);
+        if requested == 0 && least > self.node.controller().default_replication().max(1) as u64 {
+            return least as u32;
+        }
         let raises = requested == 2
             && self.node.settings.get(keys::TOPICS_RAISE_TWO_REPLICAS)
             && self.node.controller().placeable_nodes().len() >= 3;
@@ -123,7 +158,7 @@ impl Admin {
         let change = settings::Change::check(&set, &request.unset).map_err(invalid)?;
         settings::check_units("set", &set).map_err(invalid)?;
         self.check_batch_bytes("set", &change.set)?;
-        let change = change.write_out_roll(self.segment_bytes);
+        let change = change.write_out_roll(self.node.segment_bytes());
         self.need_bucket("set", &change.set, context).await?;
         self.need_features(&change.set, &change.unset, context)
             .await?;
@@ -172,7 +207,7 @@ impl Admin {
     }
 
     fn check_batch_bytes(&self, field: &str, settings: &settings::Settings) -> Result<(), Failure> {
-        let node_bytes = self.node.batch_sizes.ceiling.bytes;
+        let node_bytes = self.node.batch_sizes().ceiling.bytes;
         settings::check_batch_bytes(field, settings, node_bytes).map_err(invalid)
     }
 
@@ -342,7 +377,7 @@ impl Admin {
         let small = |value: u64| u32::try_from(value).unwrap_or(u32::MAX);
         v1::GetLimitsResponse {
             max_batch_bytes: batch.max_batch_bytes,
-            max_topic_batch_bytes: self.node.batch_sizes.ceiling.bytes,
+            max_topic_batch_bytes: self.node.batch_sizes().ceiling.bytes,
             max_messages_per_batch: batch.max_messages,
             max_user_headers_bytes: batch.max_user_headers_bytes,
             max_header_field_bytes: batch.max_header_field_bytes,

@@ -131,7 +131,7 @@ impl Backups<'_> {
     }
 
     fn admit(&self, batches: &Bytes, partition_id: u64) -> Result<Vec<AdmittedBatch>, Failure> {
-        let limit = self.node.batch_sizes.ceiling.for_dead_letter();
+        let limit = self.node.batch_sizes().ceiling.for_dead_letter();
         let admitted = split_batches(batches.clone()).map(|bytes| {
             let bytes = bytes.map_err(malformed)?;
             let batch = AdmittedBatch::restored(bytes.clone(), partition_id).map_err(malformed)?;

@@ -52,7 +52,6 @@ pub struct Backups<'a> {
     pub(super) queues: &'a Queues,
     pub(super) compaction: &'a Board,
     pub(super) clock: &'a dyn Clock,
-    pub(super) segment_bytes: u64,
 }
 
 /// The replies of all partitions, in order. With `partial`, each first gets its share of the time, so that those without a leader
@@ -278,7 +277,7 @@ impl Backups<'_> {
         let users: Users = decode("users", &request.users)?.unwrap_or_default();
         let topics = request.topics.into_iter().map(|topic| {
             let mut given = topic.settings.into_iter().collect();
-            settings::write_out_roll(&mut given, self.segment_bytes);
+            settings::write_out_roll(&mut given, self.node.segment_bytes());
             let partitions = topic.partitions.iter();
             RestoredTopic {
                 name: topic.name,

@@ -23,10 +23,10 @@ impl Backups<'_> {
     ) -> Result<v1::BeginTopicRestoreResponse, Failure> {
         let topic = request.topic.unwrap_or_default();
         let mut given = topic.settings.into_iter().collect();
-        let most = self.node.batch_sizes.ceiling.bytes;
+        let most = self.node.batch_sizes().ceiling.bytes;
         settings::check_batch_bytes("settings", &given, most)
             .map_err(|refusal| Failure::invalid(&refusal.field, refusal.problem))?;
-        settings::write_out_roll(&mut given, self.segment_bytes);
+        settings::write_out_roll(&mut given, self.node.segment_bytes());
         let partitions = topic.partitions.iter();
         let begin = BeginTopicRestore {
             source: request.source,

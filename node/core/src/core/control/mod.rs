@@ -5,7 +5,9 @@ mod member;
 mod placement;
 
 use super::{
-    CONTROLLER, CoreParts, forwarded,
+    CONTROLLER, CoreParts,
+    access::Rule,
+    forwarded,
     local::LocalNode,
     routing::{
         Router,
@@ -20,11 +22,13 @@ use crate::{
     failure::{Failure, Reason},
     forward::ForwardReply,
     request::context::CallContext,
-    version::VersionBoard,
+    version::{CLUSTER_SETTINGS, VersionBoard},
 };
 use bytes::Bytes;
 use imprint_raft::seams::Clock;
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
+
+const REPORTED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The client of the controller: proposes its commands and gates features.
 pub struct Control {
@@ -65,6 +69,39 @@ impl Control {
                 format!("fewer than {founders} nodes have registered with the controller"),
             )),
         }
+    }
+
+    /// Precedes the check of a request's rights. A node that serves anyone may have missed that the cluster has closed, so it asks
+    /// before an action by which a stranger could get every right.
+    pub(super) async fn confirm_openness(
+        &self,
+        request: &dyn Rule,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        match self.node.access.rests_on_openness(request, context) {
+            true => Box::pin(self.await_reported_settings(context)).await,
+            false => Ok(()),
+        }
+    }
+
+    /// Catches up with the controller, and gives the nodes that are up a moment to report their settings, as in a new cluster.
+    pub(super) async fn await_reported_settings(
+        &self,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        self.node.check_formed()?;
+        self.wait_initial_version(context).await;
+        let mut states = self.node.controller.clone();
+        let reported = states.wait_for(|state| {
+            let (mut nodes, all) = (state.nodes.keys(), &state.sections.cluster_settings);
+            !state.versions.is_on(CLUSTER_SETTINGS)
+                || nodes
+                    .all(|node| all.reported.contains_key(&node.0) || !self.node.is_alive(*node))
+        });
+        _ = tokio::time::timeout(REPORTED_WITHIN.min(context.left() / 2), reported)
+            .await
+            .is_ok();
+        self.router.catch_up_with_controller(context).await
     }
 
     /// Proposes a command to the controller; a refusal is an `Ok` with its verdict.

@@ -22,15 +22,15 @@ use tokio::time::Instant;
 const TIMEOUT: Duration = Duration::from_secs(5);
 const TOPICS_PER_COMMAND: usize = 1000;
 
-/// Runs until the node stops. `forget_after` is how long an idle group is kept, if the operator has chosen that.
-pub async fn run(service: Arc<Coordinator>, forget_after: Option<Duration>) {
+/// Runs until the node stops.
+pub async fn run(service: Arc<Coordinator>) {
     let (service, started) = (&*service, Instant::now());
     let beside = async {
         let partitions = service.host.wait_partitions::<GroupsState>().await;
         let measure = partitions.map(|index| lags::measure(service, index));
         tokio::join!(run_clock(service), join_all(measure));
     };
-    let lead = |coordinator| lead(service, coordinator, started, forget_after);
+    let lead = |coordinator| lead(service, coordinator, started);
     tokio::select! {
         biased;
         () = service.host.drive(lead) => {}
@@ -52,14 +52,9 @@ struct Done {
 }
 
 /// Drives one partition of `@groups` while this node leads it.
-async fn lead(
-    service: &Coordinator,
-    first: GroupCoordinator,
-    started: Instant,
-    forget_after: Option<Duration>,
-) {
+async fn lead(service: &Coordinator, first: GroupCoordinator, started: Instant) {
     let mut done = Done { topics: None };
-    let mut expiry = Expiry::new(service, forget_after, started);
+    let mut expiry = Expiry::new(service, started);
     while let Some(coordinator) = service.host.renew(&first) {
         if coordinator.is_warm() || coordinator.take(Instant::now() + TIMEOUT).await.is_ok() {
             let tick = Tick {

@@ -3,6 +3,7 @@
 
 use super::{Coordinator, leader::GroupCoordinator};
 use crate::{
+    config::keys,
     consumer_groups::{
         ABANDONED_AFTER, Command, DeleteGroup, Group, GroupsState, KEEP_EMPTY_FOR, LogStarts,
     },
@@ -30,17 +31,15 @@ enum Cause {
 /// The sweeps of one partition of `@groups`.
 pub(super) struct Expiry<'a> {
     service: &'a Coordinator,
-    forget_after: Option<Duration>,
     swept: Instant,
     /// What the last sweep left.
     crowding: u64,
 }
 
 impl<'a> Expiry<'a> {
-    pub fn new(service: &'a Coordinator, forget_after: Option<Duration>, swept: Instant) -> Self {
+    pub fn new(service: &'a Coordinator, swept: Instant) -> Self {
         Self {
             service,
-            forget_after,
             swept,
             crowding: 0,
         }
@@ -70,8 +69,12 @@ impl<'a> Expiry<'a> {
         self.crowding = coordinator.shard.read(GroupsState::crowding);
     }
 
+    fn forget_after(&self) -> Option<Duration> {
+        self.service.node.settings.get(keys::GROUPS_FORGET_AFTER)
+    }
+
     fn idle_after(&self) -> Duration {
-        self.forget_after.unwrap_or(ABANDONED_AFTER)
+        self.forget_after().unwrap_or(ABANDONED_AFTER)
     }
 
     async fn delete(
@@ -122,7 +125,7 @@ impl<'a> Expiry<'a> {
             let idle = groups.filter(|(_, group)| self.is_idle(group, controller, now));
             let (empty, idle): (Vec<_>, Vec<_>) = idle.partition(|(_, group)| group.is_empty());
             // Before logical version 4 there are no limits, and room for only 10,000 groups.
-            let (chosen, cause) = match self.forget_after.is_none() && state.limits().is_some() {
+            let (chosen, cause) = match self.forget_after().is_none() && state.limits().is_some() {
                 true => (state.choose_evictions(idle, &starts), Cause::Evicted),
                 false => (idle, Cause::Expired),
             };

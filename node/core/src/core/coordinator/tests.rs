@@ -24,14 +24,12 @@ const SESSION: Duration = Duration::from_secs(10);
 
 /// Three nodes that keep groups, a topic `t` with that many partitions, and every node's coordinators at work.
 async fn cluster(partitions: u32) -> Arc<FakeCluster> {
-    let cluster = FakeCluster::start(3).await;
+    let settings = crate::config::Settings::from_pairs(&[("groups.forget_after", "1d")]).unwrap();
+    let cluster = FakeCluster::start_with(3, &settings).await;
     create(&cluster, 1, "t", partitions, 3).await;
     activate(&cluster, 2, crate::version::CONSUMER_GROUPS).await;
     for node in 1..=3 {
-        tokio::spawn(driver::run(
-            Arc::clone(&cluster.core(node).coordinator),
-            Some(Duration::from_secs(86_400)),
-        ));
+        tokio::spawn(driver::run(Arc::clone(&cluster.core(node).coordinator)));
     }
     cluster
 }

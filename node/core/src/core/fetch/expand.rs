@@ -102,7 +102,7 @@ impl Fetch {
         let budget = &self.read_budget;
         let largest_piece = self
             .node
-            .batch_sizes
+            .batch_sizes()
             .ceiling
             .bytes
             .max(DEFAULT_MAX_BATCH_BYTES);

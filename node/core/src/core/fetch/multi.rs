@@ -191,7 +191,7 @@ impl MultiRead<'_> {
         context: &mut CallContext,
     ) -> bool {
         let (fetch, total, cursor) = (self.fetch, self.total, &mut *cursors[0]);
-        let (budget, sizes) = (&fetch.read_budget, &fetch.node.batch_sizes);
+        let (budget, sizes) = (&fetch.read_budget, &fetch.node.batch_sizes());
         self.max_bytes = self
             .max_bytes
             .min(budget.reply_bytes(total as u64) as usize);

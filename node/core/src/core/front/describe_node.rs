@@ -3,6 +3,7 @@
 use crate::{
     access::{Resource, Right},
     config::keys,
+    controller::cluster_settings::Source,
     core::{Core, forwarded},
     failure::Failure,
     request::context::CallContext,
@@ -38,6 +39,17 @@ impl Core {
         context: &CallContext,
     ) -> Result<v1::NodeDescription, Failure> {
         let mut settings = self.operations.settings.get().cloned().unwrap_or_default();
+        let shared = self.node.cluster_settings();
+        for setting in &mut settings {
+            let Some(key) = keys::find(&setting.name).filter(|key| key.scope.shared().is_some())
+            else {
+                continue;
+            };
+            let (value, source) = self.node.shared_value(&shared, key);
+            if source == Source::Command || value != key.canonical(&setting.value) {
+                (setting.value, setting.origin) = (value, "the cluster".to_owned());
+            }
+        }
         if !self.may(context, Right::Describe, Resource::Users) {
             settings.retain(|setting| setting.name != keys::AUTH_ADMINS.path);
         }

@@ -246,7 +246,6 @@ impl Core {
             queues: &self.queues,
             compaction: &self.compaction,
             clock: self.parts.clock.as_ref(),
-            segment_bytes: self.parts.segment_bytes,
         }
     }
 }

@@ -59,7 +59,7 @@ impl Core {
         requests: Items<v1::PollStreamRequest>,
         caller: &Caller,
     ) -> Items<v1::PollStreamRequest> {
-        if !self.node.access.is_required() {
+        if !self.node.access.is_required() && caller.principal().login.is_none() {
             return requests;
         }
         let state = (

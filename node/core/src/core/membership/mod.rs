@@ -275,6 +275,18 @@ impl Membership {
         self.start(&state, &plan, factor_of, dry_run, context).await
     }
 
+    fn check_reduction(
+        &self,
+        state: &ControllerState,
+        partition: &crate::controller::PartitionRecord,
+        nodes: &[u64],
+    ) -> Result<(), Failure> {
+        match nodes.len() < state.target_nodes(partition).len() {
+            true => self.node.check_min_replication(nodes.len()),
+            false => Ok(()),
+        }
+    }
+
     /// `factor_of` is the topic whose replication factor the plan sets.
     async fn start(
         &self,
@@ -290,6 +302,11 @@ impl Membership {
             factor_of,
         };
         state.check_sizes(&start.targets)?;
+        for (_, partition) in state.partitions() {
+            if let Some(nodes) = start.targets.get(&partition.partition_id) {
+                self.check_reduction(state, partition, nodes)?;
+            }
+        }
         let planned = status::planned(&preview(state, &start)?, &start.targets);
         if !dry_run {
             self.control.mutate(start, context).await?;

@@ -74,6 +74,7 @@ impl Membership {
         };
         state.check_assignment(nodes)?;
         state.check_size(&found.topic, partition, nodes.len())?;
+        self.check_reduction(state, partition, nodes)?;
         // A new node that is down only blocks the move. Without a leader it could not even be cancelled.
         self.planner(state)
             .check_quorum(&format!("{name} has"), &state.origin_nodes(partition))?;

@@ -92,7 +92,7 @@ impl Mirrors {
         let state = self.fresh_state(context).await?;
         let (user, mut response) = (users.user(name)?, v1::ImportUserResponse::default());
         match state.sections.users.by_name.get(name) {
-            _ if self.node.access.is_admin(name) => {}
+            _ if self.node.access.is_superuser(name) => {}
             None => {
                 self.control.mutate(ImportUsers { users }, context).await?;
                 response.imported = true;

@@ -100,7 +100,6 @@ pub struct Mirrors {
     registry_syncs: standby::RegistrySyncs,
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
-    segment_bytes: u64,
     /// Set before the node serves.
     seams: OnceLock<Seams>,
     sources: sources::Sources,
@@ -143,7 +142,6 @@ impl Mirrors {
             registry_syncs: standby::RegistrySyncs::default(),
             clock: Arc::clone(&base.parts.clock),
             entropy: Arc::clone(&base.parts.entropy),
-            segment_bytes: base.parts.segment_bytes,
             seams: OnceLock::new(),
             sources: sources::Sources::default(),
             budget: Budget::new(base.parts.limits.node_bytes / 4),
@@ -272,7 +270,7 @@ impl Mirrors {
 
     fn fetched_limits(&self) -> FetchedLimits {
         FetchedLimits::new(
-            self.node.batch_sizes.ceiling.for_dead_letter().bytes,
+            self.node.batch_sizes().ceiling.for_dead_letter().bytes,
             self.max_inflated_bytes(),
         )
     }

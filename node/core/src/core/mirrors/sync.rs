@@ -342,8 +342,10 @@ impl Mirrors {
 
     pub(super) fn translate(&self, configs: &Configs) -> Translated {
         let state = self.node.controller();
-        let (segment_bytes, max_batch_bytes) =
-            (self.segment_bytes, self.node.batch_sizes.ceiling.bytes);
+        let (segment_bytes, max_batch_bytes) = (
+            self.node.segment_bytes(),
+            self.node.batch_sizes().ceiling.bytes,
+        );
         translate(
             configs,
             &LocalLimits {

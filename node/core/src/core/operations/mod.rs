@@ -4,6 +4,7 @@
 //! memory and wakes no Raft group. [`even`] plans both leader transfers and replica moves.
 
 pub mod activity;
+mod differences;
 mod doubts;
 pub mod elections;
 mod even;

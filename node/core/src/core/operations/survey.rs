@@ -28,7 +28,7 @@ const RECHECK_EVERY: Duration = Duration::from_millis(200);
 envelope! {
     /// One node's reply.
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub struct NodeReport: version 3, compat 0 {
+    pub struct NodeReport: version 4, compat 0 {
         /// The node is ready, not sick, and not low on disk space.
         fit: bool,
         /// The node's setting `balance.leaders`.
@@ -54,6 +54,9 @@ envelope! {
         /// It is in its quiet period, so leader balance passes it over. An old reader gives it leaders at once.
         #[since(3)]
         is_recovering: bool = false,
+        /// Whether it requires logins, and its own values of the cluster's and the compared settings, except for defaults.
+        #[since(4)]
+        settings: Option<(bool, BTreeMap<String, String>)> = None,
     }
 }
 
@@ -102,6 +105,9 @@ impl Survey {
             None => Some("is down or does not answer"),
             Some(_) if self.state.is_drained(NodeId(node)) => Some("is drained"),
             Some(_) if self.state.is_leaving(NodeId(node)) => Some("is being removed"),
+            Some(_) if self.state.is_hidden_from_kafka(NodeId(node)) => {
+                Some("lacks a Kafka listener that others have")
+            }
             Some(report) if !report.fit => Some("is not ready, or its disk is low or slow"),
             Some(_) => None,
         }
@@ -110,6 +116,8 @@ impl Survey {
     fn problems(&self) -> Vec<String> {
         let mut problems = self.expired_certificates();
         problems.extend(self.reports.values().flat_map(|at| at.stalls.clone()));
+        problems.extend(self.open_nodes_problem());
+        problems.extend(self.open_peer_ports_problem());
         problems
     }
 
@@ -158,6 +166,7 @@ impl Operations {
             stalls: self.stalls.lock().clone(),
             lacks_history: BTreeSet::new(),
             is_recovering: self.quiet.lock().lasts(Instant::now()),
+            settings: Some((self.node.access.is_required(), self.own_settings())),
         };
         report.stalls.extend(self.health.possible_losses());
         report.warnings.extend(self.health.keeping_warnings());
@@ -165,6 +174,7 @@ impl Operations {
         let delays = &self.node.runtime_delays;
         report.warnings.extend(delays.warning(self.node.node_id()));
         report.warnings.extend(self.health.queue_warning());
+        report.warnings.extend(self.node.clamped_batches_warning());
         // Only a partition's leader knows who holds its excess, and health may be asked at any node.
         let excess = self.node.duties.excess.lock().clone();
         report.warnings.extend(excess);
@@ -300,6 +310,7 @@ impl Operations {
                 .values()
                 .flat_map(|report| report.warnings.clone())
                 .chain(redundancy::warnings(state, visible))
+                .chain(survey.differences())
                 .collect(),
         })
     }

@@ -34,7 +34,7 @@ impl Produce {
         partition: u32,
         context: &CallContext,
     ) -> Result<(Found, BatchLimits), Failure> {
-        let sizes = self.node.batch_sizes;
+        let sizes = self.node.batch_sizes();
         self.check_size(batch, sizes.ceiling)?;
         let look = |state: &ControllerState| {
             let found = partition_in(state, topic, partition)?;

@@ -163,7 +163,7 @@ impl Produce {
         if state.versions.is_on(CAPACITY) {
             // After a failure the old limit holds, and the next batch tries again.
             _ = replica
-                .limit_producers(self.max_producers, context.deadline)
+                .limit_producers(self.node.batch_settings().max_producers, context.deadline)
                 .await;
         }
         match state.producers.successor(stamp.producer_id, stamp.epoch) {

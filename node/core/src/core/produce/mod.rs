@@ -24,7 +24,6 @@ use crate::config::keys;
 use crate::permits::{AppendBudgets, Budget};
 use imprint_raft::seams::{Clock, Entropy};
 use parking_lot::Mutex;
-use std::num::NonZeroU32;
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering},
@@ -48,10 +47,6 @@ pub struct Produce {
     /// When a misplaced producer header was last logged.
     header_warned: Mutex<Option<Instant>>,
     producer_ids: producers::ProducerIds,
-    /// The setting `limits.max_producers`.
-    max_producers: NonZeroU32,
-    /// The setting `kafka.max_decompressed_record_bytes`.
-    max_record_bytes: usize,
     /// Starts as [`CoreParts::ids_may_repeat`], and is cleared once those ids were skipped.
     pub(super) ids_may_repeat: AtomicBool,
 }
@@ -77,11 +72,6 @@ impl Produce {
             streams: StreamLimit::new(node, parts.limits.send_streams),
             header_warned: Mutex::default(),
             producer_ids: producers::ProducerIds::new(0..0),
-            max_producers: u32::try_from(node.settings.get(keys::LIMITS_MAX_PRODUCERS))
-                .ok()
-                .and_then(NonZeroU32::new)
-                .unwrap_or(NonZeroU32::MAX),
-            max_record_bytes: node.settings.get(keys::KAFKA_MAX_DECOMPRESSED_RECORD_BYTES) as usize,
             ids_may_repeat: parts.ids_may_repeat.load(Ordering::Acquire).into(),
         })
     }

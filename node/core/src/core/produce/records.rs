@@ -94,12 +94,12 @@ impl Produce {
         let state = self.node.controller.borrow();
         let [own, of_all] = state.broker_config(self.node.node_id(), MAX_RECORD_BYTES.name);
         let dynamic = own.or(of_all).and_then(|value| value.parse().ok());
-        let limit = dynamic.unwrap_or(self.max_record_bytes);
+        let limit = dynamic.unwrap_or(self.node.batch_settings().max_record_bytes);
         ((limit as u64)
             < self
                 .inflate_budget
                 .limit()
-                .max(self.node.batch_sizes.ceiling.bytes))
+                .max(self.node.batch_sizes().ceiling.bytes))
         .then_some(limit)
     }
 
@@ -112,7 +112,7 @@ impl Produce {
         mut options: ImportOptions,
         context: &CallContext,
     ) -> Result<(AdmittedBatch, AppendPermit), Refused> {
-        let (node, sizes) = (&self.node, self.node.batch_sizes);
+        let (node, sizes) = (&self.node, self.node.batch_sizes());
         sizes
             .of_kafka_topic(topic)
             .check("batch", records.sent_bytes())?;

@@ -146,7 +146,7 @@ impl Queues {
         let target = Box::pin(target).await?;
         let limit = self
             .node
-            .batch_sizes
+            .batch_sizes()
             .of_topic(&TopicSettings::of(&target.topic.settings));
         let mut letters = Letters {
             group,

@@ -1,7 +1,6 @@
 //! The table of internal topics. A new state machine adds one row.
 
 use crate::{
-    config::NodeConfig,
     consumer_groups::GroupsState,
     core::{Core, coordinator, queues, transactions},
     queues::QueuesState,
@@ -15,21 +14,17 @@ use imprint_raft::consensus::Machine;
 use std::sync::Arc;
 
 pub(crate) const INTERNAL_TOPICS: [InternalTopic; 4] = [
-    InternalTopic::of::<GroupsState>(|core, config| {
-        let service = Arc::clone(&core.coordinator);
-        Box::pin(coordinator::driver::run(
-            service,
-            config.forget_groups_after,
-        ))
+    InternalTopic::of::<GroupsState>(|core| {
+        Box::pin(coordinator::driver::run(Arc::clone(&core.coordinator)))
     }),
-    InternalTopic::of::<TransactionsState>(|core, _| {
+    InternalTopic::of::<TransactionsState>(|core| {
         Box::pin(transactions::driver::run(
             &core.transactions,
             &core.retention,
         ))
     }),
-    InternalTopic::of::<QueuesState>(|core, _| Box::pin(queues::driver::run(&core.queues))),
-    InternalTopic::of::<SchemasState>(|_, _| Box::pin(async {})),
+    InternalTopic::of::<QueuesState>(|core| Box::pin(queues::driver::run(&core.queues))),
+    InternalTopic::of::<SchemasState>(|_| Box::pin(async {})),
 ];
 
 /// A topic whose partitions have a state machine.
@@ -41,7 +36,7 @@ pub struct InternalTopic {
 }
 
 /// The coordinators' background work, until the node stops.
-type Driver = for<'a> fn(&'a Core, &NodeConfig) -> BoxFuture<'a, ()>;
+type Driver = for<'a> fn(&'a Core) -> BoxFuture<'a, ()>;
 
 impl InternalTopic {
     const fn of<S: StateMachine>(driver: Driver) -> Self {

@@ -98,7 +98,11 @@ impl Router {
             seen = timeout_at(context.deadline, caught_up) => matches!(seen, Ok(Ok(_))),
             () = self.node.until_left_out() => false,
         };
-        if !has_caught_up {
+        if !has_caught_up
+            || timeout_at(context.deadline, self.node.confirm_settings())
+                .await
+                .is_err()
+        {
             return Err(self.not_caught_up());
         }
         self.knows_topics.store(true, Ordering::Release);

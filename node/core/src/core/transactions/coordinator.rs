@@ -6,6 +6,7 @@ use super::{
     propose,
 };
 use crate::{
+    config::keys,
     consumer_groups::partition_of,
     controller::{ControllerState, TRANSACTIONS_TOPIC, settings},
     core::{
@@ -50,7 +51,11 @@ fn partition_of_id(id: &str) -> u32 {
 
 impl Transactions {
     pub fn check_timeout(&self, timeout_ms: i64) -> Result<u32, Failure> {
-        let max_ms = self.max_timeout.as_millis();
+        let max_ms = self
+            .node
+            .settings
+            .get(keys::TRANSACTIONS_MAX_TIMEOUT)
+            .as_millis();
         match u32::try_from(timeout_ms) {
             Ok(valid) if (1..=max_ms).contains(&u128::from(valid)) => Ok(valid),
             _ => Err(Failure::invalid(
@@ -221,7 +226,7 @@ impl Transactions {
                 .controller()
                 .versions
                 .is_on(CAPACITY)
-                .then_some(self.max_state_bytes),
+                .then_some(self.node.settings.get(keys::TRANSACTIONS_MAX_STATE_BYTES)),
         };
         let message_id = match act.action {
             Action::Complete(_) => RESERVE_COMMAND_ID,

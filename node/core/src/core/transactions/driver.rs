@@ -134,14 +134,27 @@ impl Driver<'_> {
         due
     }
 
+    fn forget_after_us(&self) -> u64 {
+        let settings = &self.transactions.node.settings;
+        u64::try_from(settings.get(keys::TRANSACTIONS_FORGET_AFTER).as_micros()).unwrap_or(u64::MAX)
+    }
+
+    /// The limit may have been raised without this node's knowledge.
+    async fn expire(&self, id: &str, updated_us: u64) -> Result<(), Failure> {
+        self.transactions
+            .router
+            .confirm_deletion([self.coordinator.log.id])
+            .await?;
+        let now = self.retention.now(self.transactions.clock.as_ref());
+        match is_expired(updated_us, self.forget_after_us(), now) {
+            true => self.act(id, Action::Expire(Expire { updated_us })).await,
+            false => Ok(()),
+        }
+    }
+
     fn idle(&self) -> Vec<(String, Job)> {
         let now = self.retention.now(self.transactions.clock.as_ref());
-        let after = self
-            .transactions
-            .node
-            .settings
-            .get(keys::TRANSACTIONS_FORGET_AFTER);
-        let after_us = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
+        let after_us = self.forget_after_us();
         let idle: Vec<_> = self.coordinator.shard.read(|state| {
             let idle = state.record().ids.iter().filter(|(_, last)| {
                 !last.is_unfinished() && is_expired(last.updated_us, after_us, now)
@@ -173,9 +186,7 @@ impl Driver<'_> {
                     let aborted = self.act(&id, Action::Abort(AbortOpen { number })).await;
                     aborted.inspect(|()| tracing::info!(transactional_id = ?id, number, "a transaction timed out and is aborted"))
                 }
-                Job::Expire(updated_us) => {
-                    self.act(&id, Action::Expire(Expire { updated_us })).await
-                }
+                Job::Expire(updated_us) => self.expire(&id, updated_us).await,
             };
             if let Err(failure) = done {
                 tracing::debug!(transactional_id = ?id, %failure, "a transaction update failed");

@@ -32,7 +32,6 @@ use super::{
     verifier::Verifier,
 };
 use crate::{
-    config::keys,
     failure::{Failure, Subreason},
     replicated::StateMachine,
     request::context::CallContext,
@@ -44,7 +43,7 @@ use futures_util::future::BoxFuture;
 use imprint_proto::{envelope, ids::GroupId};
 use imprint_raft::{rpc::Notices, seams::Clock};
 use parking_lot::Mutex;
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 pub struct Transactions {
     node: Arc<LocalNode>,
@@ -55,8 +54,6 @@ pub struct Transactions {
     pub(super) verifier: Verifier,
     clock: Arc<dyn Clock>,
     /// The settings of these names in `transactions`.
-    max_timeout: Duration,
-    max_state_bytes: u64,
     /// Limits the log lines about topics that accept no transactions.
     refusals: Mutex<Notices>,
 }
@@ -74,8 +71,6 @@ impl Transactions {
             groups: Arc::clone(groups),
             verifier: Verifier::new(base.parts, base.node, base.router),
             clock: Arc::clone(&base.parts.clock),
-            max_timeout: base.node.settings.get(keys::TRANSACTIONS_MAX_TIMEOUT),
-            max_state_bytes: base.node.settings.get(keys::TRANSACTIONS_MAX_STATE_BYTES),
             refusals: Mutex::new(Notices::new(1)),
         })
     }

@@ -164,6 +164,7 @@ impl UserAdmin {
         context: &CallContext,
         work: impl Future<Output = Result<(), Failure>>,
     ) -> Result<(), Failure> {
+        self.control.confirm_openness(&rule, context).await?;
         let action = self.node.access.admit(&rule, context)?;
         let result = Box::pin(work).await;
         action.ended(result.as_ref().err());

@@ -69,14 +69,67 @@ impl Logins {
         let text = text_file::decode(&bytes).map_err(|e| invalid(&e))?;
         let text = text.trim_end_matches(['\r', '\n']);
         password::check(text).map_err(|failure| invalid(&failure.message))?;
+        let admins = self
+            .node
+            .settings
+            .get(keys::AUTH_ADMINS)
+            .unwrap_or_default();
+        if !keys::items(&admins).any(|name| self.node.access.has_password_file(name)) {
+            tracing::warn!(
+                admins,
+                "auth.admin_password_file is for none of the cluster's administrators: put one of them first in this node's auth.admins"
+            );
+        }
         passwords
             .from_file
             .get_or_init(|| PasswordRecord::new(text, self.random()));
         Ok(())
     }
 
-    /// Authenticates by the value of an `authorization` header, or without one by the connection's certificate.
-    pub async fn authenticate(
+    /// Whether [`Logins::identify`] would return `None`, at once.
+    pub fn is_anonymous(&self, client: &Principal, has_header: bool) -> bool {
+        let access = &self.node.access;
+        access.knows_settings()
+            && !access.is_required()
+            && !has_header
+            && client.certificate().is_none()
+    }
+
+    /// Waits a while for a node that has only just joined to learn the cluster's settings.
+    pub async fn await_settings(&self) -> Result<(), Failure> {
+        match self.node.access.knows_settings() {
+            true => Ok(()),
+            false => Box::pin(self.catch_up_with_users()).await,
+        }
+    }
+
+    /// Authenticates a client by the value of an `authorization` header, or without one by the connection's certificate. `None`: it
+    /// has neither, and needs none.
+    pub async fn identify(
+        &self,
+        client: &Principal,
+        header: Option<&[u8]>,
+    ) -> Result<Option<Login>, Failure> {
+        // The checks of rights refuse what must wait.
+        _ = self.await_settings().await;
+        let access = &self.node.access;
+        let login = match access.is_required() || header.is_some() {
+            true => Some(self.authenticate(client, header).await?),
+            // TLS has verified it. Where everyone is let in, its holder needs no user record.
+            false => (client.certificate())
+                .filter(|name| !name.is_empty() && !is_sso(name))
+                .map(|name| {
+                    Login::new(name, AuthMethod::Certificate)
+                        .with_subject(client.certificate_subject())
+                }),
+        };
+        if let Some(login) = &login {
+            access.claim_connection(client, login)?;
+        }
+        Ok(login)
+    }
+
+    async fn authenticate(
         &self,
         client: &Principal,
         header: Option<&[u8]>,
@@ -193,32 +246,38 @@ impl Logins {
             return self.login_with_token(client, Some(user), password).await;
         }
         let access = &self.node.access;
-        let record = self.password_or_decoy(user, None).await?;
-        let id = record.id(record.plain_hash());
-        let login = Login::new(user, AuthMethod::Password { id });
-        let fingerprint = record.fingerprint(password);
-        let origin = client.origin.as_ref();
-        let verified = || origin.is_some_and(|origin| origin.has_verified(&fingerprint));
-        if verified() {
+        let mut records = vec![self.password_or_decoy(user, None).await?];
+        records.extend(access.old_passwords(user));
+        let login = |user: &str, record: &PasswordRecord| {
+            let id = record.id(record.plain_hash());
+            Login::new(user, AuthMethod::Password { id })
+        };
+        let verified = || {
+            let origin = client.origin.as_ref()?;
+            let mut records = records.iter();
+            let record = records.find(|it| origin.has_verified(&it.fingerprint(password)))?;
+            Some(login(user, record))
+        };
+        if let Some(login) = verified() {
             return Ok(login);
         }
         access.check_login_rate(client, user)?;
         let turn = access.passwords.turn().await?;
         // An earlier call may meanwhile have verified the password or reached the rate limit.
-        if verified() {
+        if let Some(login) = verified() {
             return Ok(login);
         }
         access.check_login_rate(client, user)?;
         let (node, client) = (Arc::clone(&self.node), client.clone());
-        let password = password.to_owned();
+        let (user, password) = (user.to_owned(), password.to_owned());
         let verify = move || {
-            if !record.matches(&password) {
-                return Err(node.access.wrong_password(&client, &login.user));
-            }
+            let Some(record) = records.iter().find(|record| record.matches(&password)) else {
+                return Err(node.access.wrong_password(&client, &user));
+            };
             if let Some(origin) = &client.origin {
-                origin.remember(fingerprint);
+                origin.remember(record.fingerprint(&password));
             }
-            Ok(login)
+            Ok(login(&user, record))
         };
         access.passwords.hash(turn, verify).await?
     }
@@ -244,13 +303,19 @@ impl Logins {
     pub fn finish_scram(
         &self,
         client: &Principal,
-        challenge: Challenge,
+        mut challenge: Challenge,
         message: &str,
     ) -> Result<(Login, String), Failure> {
         let access = &self.node.access;
         access.check_login_rate(client, &challenge.user)?;
-        let Some(reply) = challenge.verify(message) else {
-            return Err(access.wrong_password(client, &challenge.user));
+        let mut old = access.old_passwords(&challenge.user).into_iter();
+        let reply = loop {
+            if let Some(reply) = challenge.verify(message) {
+                break reply;
+            }
+            let next = old.find(|record| record.serves(challenge.hash));
+            challenge.password =
+                next.ok_or_else(|| access.wrong_password(client, &challenge.user))?;
         };
         let id = challenge.password.id(challenge.hash);
         Ok((

@@ -13,6 +13,7 @@ use crate::{
     config::keys,
     controller::{
         mutation::Mutation,
+        rotation::RotatePassword,
         users::{ChangeAcls, DeleteUser, PutToken, PutUser},
     },
     core::{
@@ -33,13 +34,14 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// How long a change waits for the other nodes to apply it.
 const APPLIED_WITHIN: Duration = Duration::from_secs(2);
+const MAX_KEEP_OLD_MS: u64 = 30 * 24 * 3600 * 1000;
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(5);
 
 /// Serves `imprint.v1.AccessService`.
 pub struct UserAdmin {
     pub(super) node: Arc<LocalNode>,
     router: Arc<Router>,
-    control: Arc<Control>,
+    pub(super) control: Arc<Control>,
     entropy: Arc<dyn Entropy>,
 }
 
@@ -110,6 +112,43 @@ impl UserAdmin {
         Ok(v1::UpdateUserResponse {})
     }
 
+    pub(in crate::core) async fn rotate_password(
+        &self,
+        request: v1::RotatePasswordRequest,
+        context: &CallContext,
+    ) -> Result<v1::RotatePasswordResponse, Failure> {
+        let (name, password, keep_ms) = (request.name, request.password, request.keep_old_ms);
+        check_name("name", &name)?;
+        let invalid = |problem: String| Err(Failure::invalid("keep_old_ms", problem));
+        if keep_ms > MAX_KEEP_OLD_MS {
+            return invalid(format!(
+                "{keep_ms} is above {MAX_KEEP_OLD_MS}, which is 30 days"
+            ));
+        }
+        let users = self.current(context).await?;
+        let before = Vec::from_iter(users.user(&name)?.passwords().cloned());
+        if before.is_empty() {
+            return invalid(format!("{name:?} has no password to keep"));
+        }
+        let old = before.clone();
+        let derive = move |password: &str| PasswordRecord::succeeding(password, &old);
+        let after = self.derive(&name, password, derive).await?;
+        let now_us = self.node.access.clock.now_micros();
+        let until_us = now_us.saturating_add(keep_ms * 1000);
+        self.change(
+            RotatePassword {
+                name,
+                before,
+                after,
+                now_us,
+                until_us,
+            },
+            context,
+        )
+        .await?;
+        Ok(v1::RotatePasswordResponse {})
+    }
+
     pub(in crate::core) async fn delete_user(
         &self,
         request: v1::DeleteUserRequest,
@@ -155,7 +194,7 @@ impl UserAdmin {
     ) -> Result<v1::WhoAmIResponse, Failure> {
         let access = &self.node.access;
         let (user, users) = (
-            access.client(context).and_then(|client| client.user()),
+            context.principal().and_then(|client| client.user()),
             access.users(),
         );
         let policy = context
@@ -301,15 +340,25 @@ impl UserAdmin {
         let Some(password) = password else {
             return Ok(None);
         };
+        let mut salt = [0; 32];
+        self.entropy.fill(&mut salt);
+        let derive = move |password: &str| Some(PasswordRecord::new(password, salt));
+        self.derive(user, password, derive).await
+    }
+
+    /// Checks a new password, and hashes it in its turn.
+    async fn derive<T: Send + 'static>(
+        &self,
+        user: &str,
+        password: String,
+        derive: impl FnOnce(&str) -> T + Send + 'static,
+    ) -> Result<T, Failure> {
         check_name("name", user)?;
         password::check(&password)?;
         let access = &self.node.access;
         access.check_settable(user)?;
-        let mut salt = [0; 32];
-        self.entropy.fill(&mut salt);
         let turn = access.passwords.turn().await?;
-        let derive = move || Some(PasswordRecord::new(&password, salt));
-        access.passwords.hash(turn, derive).await
+        access.passwords.hash(turn, move || derive(&password)).await
     }
 
     pub(super) async fn current(&self, context: &CallContext) -> Result<Arc<Users>, Failure> {

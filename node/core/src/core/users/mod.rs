@@ -1,6 +1,7 @@
-//! Authenticates clients, and manages users and their rights. Both need the controller, unlike the checks in [`super::access`].
+//! Authenticates clients, and manages users, their rights, and the cluster's settings, which say who must log in. Both need the controller, unlike the checks in [`super::access`].
 
 mod bindings;
+mod cluster_config;
 mod login;
 mod manage;
 

@@ -69,6 +69,8 @@ enum Endpoint {
     SearchRange,
     Search,
     Node,
+    ClusterConfig,
+    UpdateClusterConfig,
     Transactions,
     Transaction,
     Mirrors,
@@ -103,6 +105,11 @@ pub(super) fn routes() -> Vec<(&'static str, MethodRouter<Arc<Core>>)> {
         ("/console/api/search-range", Endpoint::SearchRange),
         ("/console/api/search", Endpoint::Search),
         ("/console/api/node", Endpoint::Node),
+        ("/console/api/cluster-config", Endpoint::ClusterConfig),
+        (
+            "/console/api/update-cluster-config",
+            Endpoint::UpdateClusterConfig,
+        ),
         ("/console/api/transactions", Endpoint::Transactions),
         ("/console/api/transaction", Endpoint::Transaction),
         ("/console/api/mirrors", Endpoint::Mirrors),
@@ -129,6 +136,7 @@ pub(super) fn routes() -> Vec<(&'static str, MethodRouter<Arc<Core>>)> {
             | Endpoint::CreateTopic
             | Endpoint::Produce
             | Endpoint::UpdateTopic
+            | Endpoint::UpdateClusterConfig
             | Endpoint::DeleteTopic
             | Endpoint::DeleteGroup
             | Endpoint::Grant
@@ -188,6 +196,10 @@ async fn call(core: &Arc<Core>, endpoint: Endpoint, request: Request) -> Result<
         Endpoint::SearchRange => search::range(core, parse(query)?, context).boxed(),
         Endpoint::Search => search::step(core, read(body).await?, context).boxed(),
         Endpoint::Node => node::describe(core, parse(query)?, context).boxed(),
+        Endpoint::ClusterConfig => node::cluster_config(core, context).boxed(),
+        Endpoint::UpdateClusterConfig => {
+            node::update_cluster_config(core, read(body).await?, context).boxed()
+        }
         Endpoint::Transactions => transactions::list(core, parse(query)?, context).boxed(),
         Endpoint::Transaction => transactions::describe(core, parse(query)?, context).boxed(),
         Endpoint::Mirrors => cluster::links(core, context).boxed(),

@@ -1,9 +1,16 @@
-//! One node's effective settings.
+//! The settings in force: those of one node, and the cluster's.
 
-use crate::{config::keys, core::Core, failure::Failure, request::context::CallContext};
+use crate::{
+    access::{Resource, Right},
+    config::keys,
+    core::Core,
+    failure::Failure,
+    request::context::CallContext,
+};
 use imprint_proto::v1;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use std::collections::HashMap;
 
 #[derive(Deserialize)]
 pub(super) struct Query {
@@ -29,4 +36,51 @@ pub(super) async fn describe(
         })
     });
     Ok(json!({ "not_ready": node.not_ready_reason, "settings": Value::from_iter(settings) }))
+}
+
+pub(super) async fn cluster_config(core: &Core, context: &CallContext) -> Result<Value, Failure> {
+    let mut described = config_value(&core.call(v1::GetClusterConfigRequest {}, context).await?);
+    described["may_configure"] = core
+        .may(context, Right::AlterConfigs, Resource::Cluster)
+        .into();
+    Ok(described)
+}
+
+#[derive(Deserialize)]
+pub(super) struct Change {
+    set: HashMap<String, String>,
+    unset: Vec<String>,
+    dry_run: bool,
+    accept_risks: bool,
+}
+
+pub(super) async fn update_cluster_config(
+    core: &Core,
+    change: Change,
+    context: &CallContext,
+) -> Result<Value, Failure> {
+    let request = v1::UpdateClusterConfigRequest {
+        set: change.set,
+        unset: change.unset,
+        dry_run: change.dry_run,
+        accept_risks: change.accept_risks,
+    };
+    Ok(config_value(
+        &super::actions::act(core, request, None, context).await?,
+    ))
+}
+
+fn config_value(config: &v1::ClusterConfig) -> Value {
+    let settings = config.settings.iter().map(|one| {
+        let key = keys::find(&one.name);
+        json!({
+            "name": one.name,
+            "kafka": key.and_then(|key| key.scope.shared()?.kafka),
+            "value": one.value,
+            "source": one.source,
+            "node_values": one.node_values,
+            "meaning": key.map_or("", |key| key.doc),
+        })
+    });
+    json!({ "settings": Value::from_iter(settings), "risks": config.risks, "may_be_stale": config.may_be_stale })
 }

@@ -64,7 +64,7 @@ pub(super) async fn describe(
 /// Every setting with the value in force, then the Kafka configs that are only stored.
 fn effective(core: &Core, topic: &v1::Topic) -> Value {
     let mut stored = btree::map(&topic.settings);
-    let node_limit = core.parts.limits.max_batch_bytes.to_string();
+    let node_limit = core.node.batch_sizes().default.bytes.to_string();
     let mut all = Vec::from_iter(ROWS.iter().map(|row| {
         let set = stored.remove(&row.name.to_owned());
         let default = if row.name == MAX_BATCH_BYTES.name {

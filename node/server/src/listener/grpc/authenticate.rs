@@ -4,7 +4,7 @@ use super::services::has_rule;
 use crate::{
     core::Core,
     failure::{Failure, Reason},
-    request::context::Caller,
+    request::context::{Caller, Identity},
 };
 use std::{
     sync::Arc,
@@ -54,7 +54,16 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        if !self.core.node.access.is_required() || request.uri().path().starts_with(ANONYMOUS) {
+        let has_header = request.headers().contains_key(AUTHORIZATION);
+        let is_anonymous = match request
+            .extensions()
+            .get::<Caller>()
+            .map(|caller| &caller.identity)
+        {
+            Some(Identity::Client(client)) => self.core.logins.is_anonymous(client, has_header),
+            _ => false,
+        };
+        if is_anonymous || request.uri().path().starts_with(ANONYMOUS) {
             return Box::pin(self.inner.call(request));
         }
         // Only the service that was polled is ready.
@@ -78,11 +87,9 @@ async fn log_in(core: &Core, head: &mut Parts) -> Result<(), Failure> {
         return Err(Failure::internal("the call has no connection"));
     };
     let header = header.as_ref().map(|value| value.as_bytes());
-    let login = core
-        .logins
-        .authenticate(&caller.principal(), header)
-        .await?;
-    caller.log_in(login);
+    if let Some(login) = core.logins.identify(&caller.principal(), header).await? {
+        caller.log_in(login);
+    }
     check_has_rule(head.uri.path())
 }
 

@@ -38,10 +38,9 @@ macro_rules! decompressing {
 }
 pub(super) use decompressing;
 
-/// What serving one listener needs; the semaphores are shared by all listeners of a node.
+/// What serving one listener needs; the semaphore is shared by all listeners of a node.
 pub struct ServerParts {
     pub core: Arc<Core>,
-    pub connections: Arc<Semaphore>,
     pub calls: Arc<Semaphore>,
 }
 
@@ -59,7 +58,6 @@ pub async fn serve(
     let connections = accept::connections(
         listener,
         name,
-        parts.connections,
         limits.connection_bytes,
         Arc::clone(&parts.core.node),
         stopping.clone(),
@@ -67,7 +65,7 @@ pub async fn serve(
     let (reporter, health) = tonic_health::server::health_reporter();
     // Ends with this listener, however that ends.
     let _following = health::follow(Arc::clone(&parts.core), reporter, stopping.clone()).await;
-    let ceiling = parts.core.node.batch_sizes.ceiling;
+    let ceiling = parts.core.node.batch_sizes().ceiling;
     let max_request = message_bytes(limits.max_batch_bytes);
     let take = max_request.max((ceiling.bytes + WRAPPER_BYTES) as usize);
     let give = message_bytes(limits.max_poll_bytes.max(ceiling.bytes));

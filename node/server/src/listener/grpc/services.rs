@@ -148,7 +148,7 @@ fn send_stream(
     let caller = caller(&request);
     let (owned, listener) = (Arc::clone(core), Arc::clone(&caller.listener));
     let status = move |failure| status_of(&owned, failure, &listener);
-    let requests = messages(request, Some(core.node.batch_sizes.ceiling));
+    let requests = messages(request, Some(core.node.batch_sizes().ceiling));
     let answers = core.open_send_stream(requests.boxed(), caller);
     let answers = answers.map_err(&status)?;
     Ok(Response::new(

@@ -138,6 +138,10 @@ impl Reader {
         let active = timeout(context.left(), core.control.need_feature(KAFKA, &context)).await?;
         active.map_err(Closed::Unavailable)?;
         core.control.wait_initial_version(&context).await;
+        core.logins
+            .await_settings()
+            .await
+            .map_err(Closed::Unavailable)?;
         while let Ok(slot) = replies.reserve().await {
             self.wait_for_request().await?;
             slot.send(self.start_request().await?);

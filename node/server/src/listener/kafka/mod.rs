@@ -57,9 +57,9 @@ use tokio_util::sync::CancellationToken;
 
 const WARN_EVERY: Duration = Duration::from_secs(1);
 
-/// The name under which a node registers a Kafka listener's address. No gRPC listener's name has a colon.
+/// The name under which a node registers a Kafka listener's address.
 pub(crate) fn registered_name(listener: &str) -> String {
-    format!("kafka:{listener}")
+    format!("{}{listener}", crate::controller::listeners::KAFKA_PREFIX)
 }
 
 /// A listening socket.
@@ -72,9 +72,7 @@ pub(crate) struct Endpoint {
 /// What all Kafka listeners of a node share.
 pub(crate) struct Server {
     core: Arc<Core>,
-    /// Shared with gRPC.
-    connections: Arc<Semaphore>,
-    /// A tenth as many, for connections that are opened long before their first request.
+    /// A tenth of `limits.max_connections`, for connections that are opened long before their first request.
     waiting_places: Arc<Semaphore>,
     /// The absolute path of the data directory.
     log_dir: String,
@@ -91,12 +89,11 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    pub fn new(core: &Arc<Core>, connections: Arc<Semaphore>, data_dir: &Path) -> Arc<Self> {
+    pub fn new(core: &Arc<Core>, data_dir: &Path) -> Arc<Self> {
         let log_dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
         Arc::new(Self {
             core: Arc::clone(core),
-            waiting_places: Arc::new(Semaphore::new(connections.available_permits() / 10)),
-            connections,
+            waiting_places: Arc::new(Semaphore::new(core.limits().max_connections / 10)),
             log_dir: log_dir.display().to_string(),
             next_connection: AtomicU64::new(1),
             warned: Mutex::default(),
@@ -133,7 +130,6 @@ impl Server {
         let mut accepted = Box::pin(accept::connections(
             socket,
             &name,
-            Arc::clone(&self.connections),
             self.core.limits().connection_bytes,
             Arc::clone(&self.core.node),
             stopping.clone(),

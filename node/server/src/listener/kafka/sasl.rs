@@ -204,10 +204,14 @@ impl Connection {
     /// Completes if the connection does not authenticate in time, or when its credentials are revoked.
     pub(super) async fn login_ended(&self) -> Failure {
         let access = &self.server.core.node.access;
-        if !access.is_required() {
-            return std::future::pending().await;
-        }
         let logged_in = self.sasl.lock().logged_in.clone();
+        if !access.is_required() {
+            logged_in.run_until_cancelled(access.until_required()).await;
+            // The connection may have been fetching, and was given its time to log in long ago.
+            if let Err(failure) = self.require_login().await {
+                return failure;
+            }
+        }
         let _ = tokio::time::timeout(LOGIN_TIMEOUT, logged_in.cancelled()).await;
         if let Err(failure) = self.require_login().await {
             return failure;
@@ -218,7 +222,7 @@ impl Connection {
 
     async fn require_login(&self) -> Result<(), Failure> {
         let core = &self.server.core;
-        if self.must_log_in() {
+        if !self.sasl.lock().logged_in.is_cancelled() {
             let client = self.principal();
             if self.sasl.lock().began {
                 return Err(core
@@ -226,7 +230,11 @@ impl Connection {
                     .access
                     .refuse_login(&client, "the SASL exchange was not completed"));
             }
-            self.log_in(Box::pin(core.logins.authenticate(&client, None)).await?);
+            if !core.logins.is_anonymous(&client, false)
+                && let Some(login) = Box::pin(core.logins.identify(&client, None)).await?
+            {
+                self.log_in(login)?;
+            }
         }
         let context = self.caller.lock().context(Duration::ZERO);
         core.node.access.check(&context, &[])
@@ -277,7 +285,7 @@ impl Connection {
             Step::Refused(failure) => return Err(*failure),
             Step::Proof(challenge) => core.logins.finish_scram(&client, *challenge, message)?,
         };
-        self.log_in(login);
+        self.log_in(login)?;
         Ok(reply)
     }
 
@@ -293,8 +301,7 @@ impl Connection {
         }
         let login = Login::new(&token.user, AuthMethod::Oidc { expires_us: None });
         self.sasl.lock().token = Some(token);
-        self.log_in(login);
-        Ok(())
+        self.log_in(login)
     }
 
     fn must_log_in(&self) -> bool {
@@ -305,9 +312,15 @@ impl Connection {
         self.caller.lock().principal()
     }
 
-    fn log_in(&self, login: Login) {
+    fn log_in(&self, login: Login) -> Result<(), Failure> {
+        self.server
+            .core
+            .node
+            .access
+            .claim_connection(&self.principal(), &login)?;
         self.caller.lock().log_in(login);
         self.sasl.lock().logged_in.cancel();
+        Ok(())
     }
 }
 

@@ -9,7 +9,6 @@ mod settings;
 
 use super::{accept, console, evict::Evicting, http};
 use crate::{
-    access::Principal,
     core::Core,
     failure::{Failure, Reason},
     schemas::Code,
@@ -30,6 +29,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
+use tonic::transport::server::Connected;
 
 /// One more connection closes the oldest. These connections also count against `limits.max_connections`.
 const MAX_CONNECTIONS: usize = 1024;
@@ -49,11 +49,10 @@ struct Server {
     budget: Arc<Semaphore>,
 }
 
-/// Serves until `stop` completes and the requests in flight have ended. The node's client ports share `connection_permits`.
+/// Serves until `stop` completes and the requests in flight have ended.
 pub(crate) async fn serve(
     core: Arc<Core>,
     listener: Box<dyn Listener>,
-    connection_permits: Arc<Semaphore>,
     stop: impl Future<Output = ()> + Send + 'static,
 ) {
     core.node.access.warn_if_exposed(listener.as_ref());
@@ -61,7 +60,6 @@ pub(crate) async fn serve(
     let accepted = accept::connections(
         listener,
         "registry",
-        connection_permits,
         0,
         Arc::clone(&core.node),
         stopping.clone(),
@@ -69,7 +67,7 @@ pub(crate) async fn serve(
     let clients = accepted
         .filter_map(async |stream| stream.ok())
         .map(|stream| {
-            let client = Principal::connected(stream.from, stream.session());
+            let client = stream.connect_info().principal();
             (Box::new(stream) as BoxStream, client)
         });
     let server = Server {

@@ -5,13 +5,18 @@
 //! table, so neither can drift.
 
 mod reference;
+mod scope;
 mod table;
 mod typed;
 
 pub use reference::reference;
+pub use scope::{Scope, Shared};
 pub use table::KEYS;
 pub use table::*;
-pub(crate) use typed::Typed;
+pub use typed::Typed;
+
+use super::units::{format_duration, format_size, parse_duration, parse_size};
+use std::time::Duration;
 
 /// What a key's value looks like, with the range that is allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,6 +49,7 @@ pub struct Key {
     /// As it would be written; empty: none, or derived from other keys as `doc` says.
     pub default: &'static str,
     pub doc: &'static str,
+    pub scope: Scope,
 }
 
 impl Key {
@@ -57,10 +63,29 @@ impl Key {
         format!("--{}", self.path.replace(['.', '_'], "-"))
     }
 
+    /// A value in bytes, microseconds or as a count. `None` if it is no number of this kind.
+    pub fn number(&self, text: &str) -> Option<u64> {
+        match self.kind {
+            Kind::Integer { .. } => text.parse().ok(),
+            Kind::Size { .. } => parse_size(text).ok(),
+            Kind::Duration { .. } => parse_duration(text).ok()?.as_micros().try_into().ok(),
+            _ => None,
+        }
+    }
+
+    /// One spelling for all equal values.
+    pub fn canonical(&self, text: &str) -> String {
+        match (self.kind, self.number(text)) {
+            (Kind::Size { .. }, Some(bytes)) => format_size(bytes),
+            (Kind::Duration { .. }, Some(us)) => format_duration(Duration::from_micros(us)),
+            (_, Some(count)) => count.to_string(),
+            (Kind::Choice(_), None) => text.to_ascii_lowercase(),
+            _ => Vec::from_iter(items(text)).join(","),
+        }
+    }
+
     /// The allowed range in words.
     pub fn range(&self) -> String {
-        use super::units::{format_duration, format_size};
-        use std::time::Duration;
         match self.kind {
             Kind::Integer { min, max } => format!("a whole number from {min} to {max}"),
             Kind::Size { min, max } => {
@@ -77,6 +102,19 @@ impl Key {
             Kind::AddressList => "a list of host:port".into(),
         }
     }
+}
+
+/// The items of a value with commas between them.
+pub fn items(text: &str) -> impl Iterator<Item = &str> {
+    text.split(',')
+        .map(str::trim)
+        .filter(|item| !item.is_empty())
+}
+
+/// The keys that belong to the cluster.
+pub fn shared() -> impl Iterator<Item = (&'static Key, Shared)> {
+    KEYS.iter()
+        .filter_map(|key| Some((key, key.scope.shared()?)))
 }
 
 /// The declared key of that name.

@@ -1,6 +1,6 @@
 //! `docs/configuration.md`.
 
-use super::KEYS;
+use super::{KEYS, Scope};
 
 /// The reference page: every key with its range, default and meaning.
 pub fn reference() -> String {
@@ -23,10 +23,12 @@ pub fn reference() -> String {
          Add named client listeners with `[[listener]]` tables (`name`, `listen`, `advertise`), with \
          `IMPRINT_LISTENERS=NAME=LISTEN@ADVERTISE,...` or with `--listener`. \
          Leader hints use the advertised addresses of the listener that the client connected to.\n\n\
-         ## Node settings\n\n\
+         ## Settings\n\n\
          A key's environment variable is `IMPRINT_` and the key in capitals, with `_` for the dot: \
          `IMPRINT_LISTEN_CLIENT` sets `listen.client`.\n\n\
-         | key | allowed | default | meaning |\n|---|---|---|---|\n",
+         A setting belongs to its node, or to the [cluster](cluster-settings.md), with its name in Kafka if it has one. \
+         Health names a *compared* one that differs between nodes.\n\n\
+         | key | belongs to | allowed | default | meaning |\n|---|---|---|---|---|\n",
     );
     for key in KEYS {
         let default = match key.default {
@@ -38,6 +40,13 @@ pub fn reference() -> String {
         let bounds = range.rsplit(" from ").next().unwrap_or_default();
         let row = [
             format!("`{}`", key.path),
+            match key.scope {
+                Scope::Node => "node".to_owned(),
+                Scope::Compared => "node, compared".to_owned(),
+                Scope::Cluster(shared) => {
+                    (shared.kafka).map_or("cluster".to_owned(), |name| format!("cluster, `{name}`"))
+                }
+            },
             bounds.trim_start_matches("one of ").to_owned(),
             default,
             key.doc.to_string(),

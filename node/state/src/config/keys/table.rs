@@ -1,5 +1,7 @@
-//! Every key but the `[[listener]]` tables: its constant and type, name, kind with its range, default and meaning.
+//! Every key but the `[[listener]]` tables: its constant and type, name, kind with its range, default and meaning, and its scope unless
+//! that is the node alone.
 
+use super::scope::{CLUSTER, COMPARED};
 use super::typed::{
     ADDRESS, ADDRESSES, BOOLEAN, Shape, TEXT, choice, duration, integer, keys, optional_duration,
     optional_size, size,
@@ -36,13 +38,14 @@ keys! {
         "error, warn, info, debug or trace, or directives such as info,imprint_raft=debug. Aliases such as warning and verbose work; an unknown level gives a warning and info.";
 
     LISTEN_CLIENT: Option<HostPort> = "listen.client", ADDRESS, "",
-        "Listen address for gRPC clients. Default: port 7460 on 0.0.0.0 if advertise.client is not a loopback address, otherwise on 127.0.0.1; for an IPv6 address, [::] or [::1]. Any listener on 0.0.0.0 takes IPv6 too if the machine or its advertised host has only IPv6 addresses.";
+        "Listen address for gRPC clients. Default: port 7460 on loopback and the addresses of advertise.client; on all addresses if that names a host beyond loopback and none of this machine's, as behind NAT. Any listener on 0.0.0.0 takes IPv6 too if the machine or its advertised host has only IPv6 addresses.";
     LISTEN_PEER: Option<HostPort> = "listen.peer", ADDRESS, "",
         "Listen address for other nodes. Default: port 7461, on a host that follows advertise.peer in the same way.";
     LISTEN_HTTP: Option<HostPort> = "listen.http", ADDRESS, "",
         "Listen address for the console, /metrics, /livez and /readyz. Default: port 7462 on the host of listen.client. Port 0 chooses a free one.";
     LISTEN_REGISTRY: Option<HostPort> = "listen.registry", ADDRESS, "",
-        "Listen address for the schema registry's HTTP API, usually port 8081. It has the TLS and logins of listen.http. Default: none.";
+        "Listen address for the schema registry's HTTP API, usually port 8081. It has the TLS and logins of listen.http. Default: none.",
+        COMPARED;
 
     ADVERTISE_CLIENT: Option<HostPort> = "advertise.client", ADDRESS, "",
         "Address advertised to clients. Default: listen.client; a wildcard such as 0.0.0.0 is refused.";
@@ -62,7 +65,8 @@ keys! {
         "Interval between liveness pings to each peer.";
 
     STORAGE_SEGMENT_BYTES: u64 = "storage.segment_bytes", size(64 * KIB, 16 * GIB), "128MiB",
-        "Default size at which a partition rolls to a new segment; a topic may set its own. Copied into a topic at creation, so a change does not affect existing topics.";
+        "Default size at which a partition rolls to a new segment; a topic may set its own. Copied into a topic at creation, so a change does not affect existing topics.",
+        CLUSTER.in_kafka("log.segment.bytes");
     STORAGE_RETENTION_CHECK: Duration = "storage.retention_check", duration(100 * MS, 3600 * SECOND), "30s",
         "Interval between retention checks of the partitions that this node leads. A new segment triggers a check within a second, a settings change immediately.";
     STORAGE_PAUSE_CLEANUP: bool = "storage.pause_cleanup", BOOLEAN, "false",
@@ -129,9 +133,11 @@ keys! {
         "Interval between searches for objects that no partition needs. An object is deleted by the second search that finds it.";
 
     LIMITS_MAX_BATCH_BYTES: u64 = "limits.max_batch_bytes", size(256, 64 * MIB), "4190208",
-        "Largest batch of a topic that sets no max_batch_bytes. The default is 4 MiB less 4 KiB, so that a batch and its envelope fit gRPC's default message limit.";
+        "Largest batch of a topic that sets no max_batch_bytes; at most a node's limits.max_topic_batch_bytes. The default is 4 MiB less 4 KiB, so that a batch and its envelope fit gRPC's default message limit.",
+        CLUSTER.in_kafka("message.max.bytes").limit();
     LIMITS_MAX_TOPIC_BATCH_BYTES: u64 = "limits.max_topic_batch_bytes", size(256, 64 * MIB), "",
-        "Largest batch that a topic's max_batch_bytes can allow; never below limits.max_batch_bytes. Default: 16MiB, or limits.max_batch_bytes if that was changed.";
+        "Largest batch that a topic's max_batch_bytes can allow; never below limits.max_batch_bytes. Default: 16MiB, or limits.max_batch_bytes if the node's own configuration changes that.",
+        COMPARED;
     LIMITS_MAX_INFLATED_BYTES: u64 = "limits.max_inflated_bytes", size(MIB, GIB), "128MiB",
         "Largest Kafka batch once it is decompressed, if it is stored compressed. Also the memory that the decoders of all incoming batches share.";
     LIMITS_MAX_POLL_BYTES: u64 = "limits.max_poll_bytes", size(64 * KIB, 64 * MIB), "16MiB",
@@ -157,9 +163,10 @@ keys! {
     LIMITS_READ_BYTES: u64 = "limits.read_bytes", size(MIB, 64 * GIB), "128MiB",
         "Memory for poll replies that are being built.";
     LIMITS_MAX_CONNECTIONS: u64 = "limits.max_connections", integer(1, 1_000_000), "10000",
-        "Client connections on all listeners; more are closed at once. Lowered at start-up if the open-file limit is too small.";
+        "Client connections on all listeners; more are closed at once. One user, or without logins one address, gets three quarters, and up to 32 are kept for administrators. Lowered at start-up if the open-file limit is too small.";
     LIMITS_MAX_PRODUCERS: u64 = "limits.max_producers", integer(2, 170_000), "100000",
-        "Idempotent producers that a partition remembers, in at most 48 MiB; beyond that the longest idle are evicted. A leader writes its value to the partition's log, so use the same on every node.";
+        "Idempotent producers that a partition remembers, in at most 48 MiB; beyond that the longest idle are evicted.",
+        CLUSTER.lowering("forgets idle producers, whose retries may then be stored twice");
     LIMITS_MAX_STREAMS: u64 = "limits.max_streams", integer(1, 100_000), "3072",
         "Concurrent calls on one client connection. Keep it above limits.send_streams plus limits.read_streams, so that open streams cannot block other calls.";
     LIMITS_MAX_CALLS: u64 = "limits.max_calls", integer(1, 1_000_000), "4096",
@@ -172,33 +179,47 @@ keys! {
         "A Subscribe or PollStream whose client reads nothing for this long is ended with SLOW_CONSUMER. A Kafka connection is closed then, if over half of limits.read_bytes is in use. While other readers wait for memory, a tenth of this time applies.";
 
     KAFKA_LISTENERS: Option<String> = "kafka.listeners", TEXT, "",
-        "Listeners for Kafka clients, separated by commas, each `[NAME=]LISTEN[@ADVERTISE]`, for example `0.0.0.0:9092@node-1:9092`. Use the same names on every node. Default: none.";
+        "Listeners for Kafka clients, separated by commas, each `[NAME=]LISTEN[@ADVERTISE]`, for example `0.0.0.0:9092@node-1:9092`. A node that lacks a name which half of the nodes have gives up its leaderships. Default: none.",
+        COMPARED;
     KAFKA_AUTO_CREATE_TOPICS: bool = "kafka.auto_create_topics", BOOLEAN, "false",
-        "Whether a Kafka client creates a topic by asking for its metadata.";
+        "Whether a Kafka client creates a topic by asking for its metadata.",
+        CLUSTER.in_kafka("auto.create.topics.enable");
     KAFKA_DEFAULT_PARTITIONS: u64 = "kafka.default_partitions", integer(1, imprint_proto::limits::MAX_PARTITIONS_PER_TOPIC as u64), "1",
-        "Partitions of a topic that a Kafka client creates without giving a count.";
+        "Partitions of a topic that a Kafka client creates without giving a count.",
+        CLUSTER.in_kafka("num.partitions");
     KAFKA_DEFAULT_REPLICATION: u64 = "kafka.default_replication", integer(0, i16::MAX as u64), "0",
-        "Replicas of a topic that a Kafka client creates without giving a factor; 0 is three, or one per node.";
+        "Replicas of a topic that a Kafka client creates without giving a factor; 0 is three, or one per node.",
+        CLUSTER.in_kafka("default.replication.factor");
     KAFKA_MAX_REQUEST_BYTES: u64 = "kafka.max_request_bytes", size(MIB, 256 * MIB), "16MiB",
-        "Largest Kafka request; a larger one closes the connection. Raised to limits.max_batch_bytes or limits.max_topic_batch_bytes if one is set higher.";
+        "Largest Kafka request; a larger one closes the connection. Raised to limits.max_batch_bytes or limits.max_topic_batch_bytes if one is set higher.",
+        COMPARED;
     KAFKA_MAX_DECOMPRESSED_RECORD_BYTES: u64 = "kafka.max_decompressed_record_bytes", integer(1, 2_147_483_639), "2147483639",
-        "The default of the Kafka config max.decompressed.message.bytes.";
+        "The default of the Kafka config max.decompressed.message.bytes.",
+        CLUSTER.limit();
     KAFKA_INITIAL_REBALANCE_DELAY: Duration = "kafka.initial_rebalance_delay", duration(0, 60 * SECOND), "0s",
-        "How long an empty Kafka consumer group waits for more members before its first assignment, and again if any joined; at most half the first member's rebalance timeout in all.";
+        "How long an empty Kafka consumer group waits for more members before its first assignment, and again if any joined; at most half the first member's rebalance timeout in all.",
+        CLUSTER.in_kafka("group.initial.rebalance.delay.ms");
     KAFKA_MAX_SESSION_TIMEOUT: Duration = "kafka.max_session_timeout", duration(SECOND, 24 * 24 * 3600 * SECOND), "1800s",
-        "Longest session.timeout.ms of a member of a classic Kafka group. Use the same on every node.";
+        "Longest session.timeout.ms of a member of a classic Kafka group.",
+        CLUSTER.in_kafka("group.max.session.timeout.ms").limit();
     KAFKA_CONSUMER_PROTOCOL: bool = "kafka.consumer_protocol", BOOLEAN, "true",
-        "Whether Kafka clients may use group.protocol=consumer.";
+        "Whether Kafka clients may use group.protocol=consumer.",
+        CLUSTER;
     KAFKA_CONSUMER_MIGRATION_POLICY: Option<String> = "kafka.consumer_migration_policy", choice(&["bidirectional", "upgrade", "downgrade", "disabled"]), "bidirectional",
-        "Whether a group with members may upgrade to that protocol, and downgrade to the classic one. Use the same on every node.";
+        "Whether a group with members may upgrade to that protocol, and downgrade to the classic one.",
+        CLUSTER.in_kafka("group.consumer.migration.policy");
     KAFKA_CONSUMER_SESSION_TIMEOUT: Duration = "kafka.consumer_session_timeout", duration(SECOND, 1800 * SECOND), "45s",
-        "A member of a Kafka group with group.protocol=consumer is removed after this long without a heartbeat.";
+        "A member of a Kafka group with group.protocol=consumer is removed after this long without a heartbeat.",
+        CLUSTER.in_kafka("group.consumer.session.timeout.ms").limit();
     KAFKA_CONSUMER_MIN_SESSION_TIMEOUT: Duration = "kafka.consumer_min_session_timeout", duration(SECOND, 1800 * SECOND), "1s",
-        "Lowest consumer.session.timeout.ms that can be set on a group.";
+        "Lowest consumer.session.timeout.ms that can be set on a group.",
+        CLUSTER.in_kafka("group.consumer.min.session.timeout.ms");
     KAFKA_CONSUMER_MAX_SESSION_TIMEOUT: Duration = "kafka.consumer_max_session_timeout", duration(SECOND, 1800 * SECOND), "1800s",
-        "Highest consumer.session.timeout.ms that can be set on a group.";
+        "Highest consumer.session.timeout.ms that can be set on a group.",
+        CLUSTER.in_kafka("group.consumer.max.session.timeout.ms").limit();
     KAFKA_CONSUMER_HEARTBEAT_INTERVAL: Duration = "kafka.consumer_heartbeat_interval", duration(100 * MS, 60 * SECOND), "5s",
-        "How often such a member sends a heartbeat; at most half its session timeout. A partition changes hands within about two intervals.";
+        "How often such a member sends a heartbeat; at most half its session timeout. A partition changes hands within about two intervals.",
+        CLUSTER.in_kafka("group.consumer.heartbeat.interval.ms");
     KAFKA_FETCH_SESSION_BYTES: u64 = "kafka.fetch_session_bytes", size(0, 4096 * MIB), "64MiB",
         "Memory for fetch sessions, at about 720 bytes per partition of each consumer. A consumer that finds no room sends full fetch requests; 0 turns sessions off.";
     KAFKA_SHARE_SESSION_BYTES: u64 = "kafka.share_session_bytes", size(0, 4096 * MIB), "64MiB",
@@ -209,43 +230,70 @@ keys! {
         "A Kafka connection without a request for this long is closed.";
 
     GROUPS_FORGET_AFTER: Option<Duration> = "groups.forget_after", optional_duration(60 * SECOND, 3650 * 24 * 3600 * SECOND), "",
-        "A consumer group that has had no member and no commit for this long is deleted with its offsets. A queue is not. Unset, offsets stay until abandoned groups crowd groups.max_state_bytes.";
+        "A consumer group that has had no member and no commit for this long is deleted with its offsets. A queue is not. Unset, offsets stay until abandoned groups crowd groups.max_state_bytes.",
+        CLUSTER.in_kafka("offsets.retention.minutes").lowering("deletes the consumer groups that have been idle for longer, with their offsets");
     GROUPS_MAX_STATE_BYTES: u64 = "groups.max_state_bytes", size(64 * KIB, 48 * MIB), "32MiB",
-        "Size of each of the 8 partitions of @groups above which new consumer groups are refused; existing ones continue. A coordinator writes this and the next two settings to its log, so use the same on every node.";
+        "Size of each of the 8 partitions of @groups above which new consumer groups are refused; existing ones continue.",
+        CLUSTER.lowering("may delete abandoned consumer groups, with their offsets");
     GROUPS_MAX_MEMBERS: u64 = "groups.max_members", integer(1, 10_000), "1000",
-        "Members of one consumer group.";
+        "Members of one consumer group.",
+        CLUSTER.in_kafka("group.max.size").limit();
     GROUPS_MAX_PARTITIONS: u64 = "groups.max_partitions", integer(10_000, 100_000), "10000",
-        "Partitions in the topics of one consumer group, and subscriptions summed over its native members.";
+        "Partitions in the topics of one consumer group, and subscriptions summed over its native members.",
+        CLUSTER.limit();
     GROUPS_MAX_SERIES: u64 = "groups.max_series", integer(0, 1_000_000), "10000",
         "Series of each consumer group metric, per partition of @groups. Groups with members come first, then the most recently active.";
 
     QUEUES_LOCK_DURATION: Duration = "queues.lock_duration", duration(SECOND, 3600 * SECOND), "30s",
-        "How long a member of a share group holds a message before it is delivered again. This and the next four are defaults, which a group's configs override; use the same on every node.";
+        "How long a member of a share group holds a message before it is delivered again. This and the next four are defaults, which a group's configs override.",
+        CLUSTER.in_kafka("group.share.record.lock.duration.ms").limit();
     QUEUES_DELIVERY_LIMIT: u64 = "queues.delivery_limit", integer(2, 25), "5",
-        "Deliveries of one message to a share group.";
+        "Deliveries of one message to a share group.",
+        CLUSTER.in_kafka("group.share.delivery.count.limit").lowering("gives up on messages that have had more deliveries, which drops them in a queue that does not keep them");
     QUEUES_MAX_IN_FLIGHT: u64 = "queues.max_in_flight", integer(100, 10_000), "2000",
-        "Messages of one partition that a share group has in flight.";
+        "Messages of one partition that a share group has in flight.",
+        CLUSTER.in_kafka("group.share.partition.max.record.locks").limit();
     QUEUES_SESSION_TIMEOUT: Duration = "queues.session_timeout", duration(SECOND, 1800 * SECOND), "45s",
-        "A member of a share group is removed after this long without a heartbeat.";
+        "A member of a share group is removed after this long without a heartbeat.",
+        CLUSTER.in_kafka("group.share.session.timeout.ms").limit();
     QUEUES_HEARTBEAT_INTERVAL: Duration = "queues.heartbeat_interval", duration(100 * MS, 60 * SECOND), "5s",
-        "How often such a member sends a heartbeat; at most half its session timeout.";
+        "How often such a member sends a heartbeat; at most half its session timeout.",
+        CLUSTER.in_kafka("group.share.heartbeat.interval.ms");
     QUEUES_MAX_MEMBERS: u64 = "queues.max_members", integer(1, 1000), "200",
-        "Members of one share group. groups.max_members applies too.";
+        "Members of one share group. groups.max_members applies too.",
+        CLUSTER.in_kafka("group.share.max.size").limit();
     QUEUES_MAX_STATE_BYTES: u64 = "queues.max_state_bytes", size(4 * KIB, 24 * MIB), "16MiB",
-        "Size of each of the 8 partitions of @queues above which no share group can start on a further partition. The ranges of messages in flight may take as much again. Use the same on every node.";
+        "Size of each of the 8 partitions of @queues above which no share group can start on a further partition. The ranges of messages in flight may take as much again.",
+        CLUSTER.limit();
 
     TRANSACTIONS_MAX_TIMEOUT: Duration = "transactions.max_timeout", duration(60 * SECOND, 7 * 24 * 3600 * SECOND), "1h",
-        "Longest transaction timeout that a producer may ask for.";
+        "Longest transaction timeout that a producer may ask for.",
+        CLUSTER.in_kafka("transaction.max.timeout.ms").limit();
     TRANSACTIONS_FORGET_AFTER: Duration = "transactions.forget_after", duration(60 * SECOND, 3650 * 24 * 3600 * SECOND), "7d",
-        "A transactional id that has not been used for this long is deleted.";
+        "A transactional id that has not been used for this long is deleted.",
+        CLUSTER.in_kafka("transactional.id.expiration.ms").lowering("deletes the transactional ids that have been idle for longer");
     TRANSACTIONS_MAX_STATE_BYTES: u64 = "transactions.max_state_bytes", size(4 * KIB, 48 * MIB), "24MiB",
-        "Size of each of the 8 partitions of @transactions above which a new transactional id evicts finished single-use ids, or is refused if there are none. A coordinator writes its value to its log, so use the same on every node.";
+        "Size of each of the 8 partitions of @transactions above which a new transactional id evicts finished single-use ids, or is refused if there are none.",
+        CLUSTER.lowering("may delete finished single-use transactional ids");
 
     CLUSTER_MAX_VERSION: u64 = "cluster.max_version", integer(0, 1_000_000), "0",
         "Highest logical version that this node accepts; 0 is the newest that its binary supports. The cluster stays at the lowest limit of its nodes, which keeps a rollback possible.";
 
     TOPICS_RAISE_TWO_REPLICAS: bool = "topics.raise_two_replicas", BOOLEAN, "false",
-        "Whether a new topic that asks for two replicas, which survive no failure, gets three if the cluster has three nodes. Set it on every node.";
+        "Whether a new topic that asks for two replicas, which survive no failure, gets three if the cluster has three nodes.",
+        CLUSTER;
+    TOPICS_MIN_REPLICATION: u64 = "topics.min_replication", integer(1, 1023), "1",
+        "Fewest replicas with which a client can create a topic, or to which it can reduce one.",
+        CLUSTER.limit();
+    TOPICS_DEFAULT_RETENTION: Option<Duration> = "topics.default_retention", optional_duration(SECOND, 36_500 * 24 * 3600 * SECOND), "",
+        "The retention_ms of a new topic that sets none. Copied into a topic at creation, as are the next two, so a change deletes nothing. Default: unlimited.",
+        CLUSTER.in_kafka("log.retention.ms").limit();
+    TOPICS_DEFAULT_RETENTION_BYTES: Option<u64> = "topics.default_retention_bytes", optional_size(64 * KIB, 1 << 60), "",
+        "The retention_bytes of a new topic that sets none. Default: unlimited.",
+        CLUSTER.in_kafka("log.retention.bytes").limit();
+    TOPICS_DEFAULT_CLEANUP_POLICY: Option<String> = "topics.default_cleanup_policy", choice(&["delete", "compact", "compact,delete"]), "delete",
+        "The cleanup_policy of a new topic that sets none.",
+        CLUSTER.in_kafka("log.cleanup.policy");
 
     BALANCE_LEADERS: bool = "balance.leaders", BOOLEAN, "true",
         "Whether this node transfers leadership to even out the number of partitions that each node leads.";
@@ -257,7 +305,8 @@ keys! {
     TLS_KEY: Option<String> = "tls.key", TEXT, "",
         "PEM file with the unencrypted private key of tls.cert.";
     TLS_CA: Option<String> = "tls.ca", TEXT, "",
-        "PEM file with the CA certificates that sign those of clients, and of nodes unless tls.peer_ca is set.";
+        "PEM file with the CA certificates that sign those of clients, and of nodes unless tls.peer_ca is set.",
+        COMPARED;
     TLS_CRL: Option<String> = "tls.crl", TEXT, "",
         "File with the revocation lists of the CAs in tls.ca, in PEM or DER.";
     TLS_PEER_CERT: Option<String> = "tls.peer_cert", TEXT, "",
@@ -265,38 +314,54 @@ keys! {
     TLS_PEER_KEY: Option<String> = "tls.peer_key", TEXT, "",
         "PEM file with the unencrypted private key of tls.peer_cert.";
     TLS_PEER_CA: Option<String> = "tls.peer_ca", TEXT, "",
-        "Replaces tls.ca between nodes. tls.ca is then needed only for client certificates.";
+        "Replaces tls.ca between nodes. tls.ca is then needed only for client certificates.",
+        COMPARED;
     TLS_PEER_CRL: Option<String> = "tls.peer_crl", TEXT, "",
         "Replaces tls.crl between nodes.";
     TLS_PEER_NAME: Option<String> = "tls.peer_name", TEXT, "",
         "Lets nodes share a certificate: one that lists exactly this DNS name, which may be a wildcard, can act as any node. Default: each node's certificate names its id.";
     TLS_MODE: Option<String> = "tls.mode", MODES, "",
-        "TLS on all ports; optional accepts plaintext too, for a rolling move. Default: required if tls.cert is set.";
+        "TLS on all ports; optional accepts plaintext too, for a rolling move. Default: required if tls.cert is set.",
+        COMPARED;
     TLS_CLIENT: Option<String> = "tls.client", MODES, "",
-        "Overrides tls.mode for the gRPC listeners.";
+        "Overrides tls.mode for the gRPC listeners.",
+        COMPARED;
     TLS_KAFKA: Option<String> = "tls.kafka", MODES, "",
-        "Overrides tls.mode for the Kafka listeners.";
+        "Overrides tls.mode for the Kafka listeners.",
+        COMPARED;
     TLS_HTTP: Option<String> = "tls.http", MODES, "",
-        "Overrides tls.mode for the console, metrics and health checks.";
+        "Overrides tls.mode for the console, metrics and health checks.",
+        COMPARED;
     TLS_PEER: Option<String> = "tls.peer", MODES, "",
-        "Overrides tls.mode between nodes.";
+        "Overrides tls.mode between nodes. With logins and without tls.cert, a peer port beyond loopback needs off here.",
+        COMPARED;
 
     AUTH_REQUIRED: bool = "auth.required", BOOLEAN, "false",
-        "Whether clients must authenticate. Rights and quotas apply only then, except for Kafka ACLs that deny.";
+        "Whether clients must authenticate. Rights and quotas apply only then, except for Kafka ACLs that deny. A node that listens beyond loopback must set it, to true or false.",
+        CLUSTER;
     AUTH_ADMINS: Option<String> = "auth.admins", TEXT, "admin",
-        "Comma-separated users who have every right and need no user record. Use the same list on every node.";
+        "Comma-separated users who have every right and need no user record.",
+        CLUSTER;
     AUTH_ADMIN_PASSWORD_FILE: Option<String> = "auth.admin_password_file", TEXT, "",
-        "File with the password of the first of auth.admins, read at start. Not needed if that user has a client certificate.";
+        "File with the password of the first of this node's own auth.admins, read at start. Not needed if that user has a client certificate.";
     AUTH_MAX_STALENESS: Duration = "auth.max_staleness", duration(2 * SECOND, 86_400 * SECOND), "",
-        "How long a node that can't reach the controller goes on serving stored users, whose rights may have been revoked. Default: without limit.";
+        "How long a node that can't reach the controller goes on serving stored users, whose rights may have been revoked. Default: without limit.",
+        COMPARED;
     AUTH_OIDC_ISSUER: Option<String> = "auth.oidc_issuer", TEXT, "",
-        "URL of an OpenID Connect provider, exactly as in the iss claim of its tokens. Turns single sign-on on.";
+        "URL of an OpenID Connect provider, exactly as in the iss claim of its tokens. Turns single sign-on on.",
+        COMPARED;
     AUTH_OIDC_AUDIENCE: Option<String> = "auth.oidc_audience", TEXT, "",
-        "Comma-separated names, one of which must be in a token's audience claim. Required with auth.oidc_issuer.";
+        "Comma-separated names, one of which must be in a token's audience claim. Required with auth.oidc_issuer.",
+        COMPARED;
     AUTH_OIDC_AUDIENCE_CLAIM: Option<String> = "auth.oidc_audience_claim", TEXT, "aud",
-        "The claim that names a token's audience. Cognito's access tokens have client_id instead.";
+        "The claim that names a token's audience. Cognito's access tokens have client_id instead.",
+        COMPARED;
     AUTH_OIDC_USER_CLAIM: Option<String> = "auth.oidc_user_claim", TEXT, "sub",
-        "The claim that names a token's user, who is oidc: followed by its value.";
+        "The claim that names a token's user, who is oidc: followed by its value.",
+        COMPARED;
+    AUTH_OIDC_USERS: Option<String> = "auth.oidc_users", TEXT, "",
+        "Comma-separated values of that claim, each with at most one *, whose users get what ACLs allow User:*. A lone * is everyone who has a token. Default: only those with a user record.",
+        CLUSTER;
     AUTH_OIDC_JWKS_URL: Option<String> = "auth.oidc_jwks_url", TEXT, "",
         "URL of the provider's keys. Default: the one that the issuer's discovery document names.";
     AUTH_OIDC_JWKS_FILE: Option<String> = "auth.oidc_jwks_file", TEXT, "",
@@ -309,7 +374,8 @@ keys! {
         "Interval between fetches of the provider's keys, and so how long a withdrawn key is still accepted. A new key is fetched on first use.";
 
     MIRROR_SOURCES_DIR: Option<String> = "mirror.sources_dir", TEXT, "",
-        "Directory with a file NAME.toml for each source of a link that needs TLS or a login. Every node needs the same files.";
+        "Directory with a file NAME.toml for each source of a link that needs TLS or a login. Every node needs the same files.",
+        COMPARED;
     MIRROR_INTERVAL: Duration = "mirror.interval", duration(SECOND / 10, 3600 * SECOND), "10s",
         "How often a link looks for new topics, partitions and configs at its source, and copies group offsets.";
 

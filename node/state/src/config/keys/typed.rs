@@ -72,12 +72,14 @@ fn text(settings: &Settings, path: &str) -> Option<String> {
 
 /// Declares a constant for each row, and `KEYS`.
 macro_rules! keys {
-    ($($name:ident: $value:ty = $path:literal, $shape:expr, $default:literal, $doc:literal;)*) => {
+    (@scope) => { super::Scope::Node };
+    (@scope $scope:expr) => { $scope };
+    ($($name:ident: $value:ty = $path:literal, $shape:expr, $default:literal, $doc:literal $(, $scope:expr)?;)*) => {
         $(pub const $name: super::Typed<$value> = super::Typed { path: $path, read: $shape.1 };)*
 
         /// All keys but the `[[listener]]` tables, which `written` reads.
         pub const KEYS: &[super::Key] =
-            &[$(super::Key { path: $name.path, kind: $shape.0, default: $default, doc: $doc }),*];
+            &[$(super::Key { path: $name.path, kind: $shape.0, default: $default, doc: $doc, scope: keys!(@scope $($scope)?) }),*];
     };
 }
 pub(super) use keys;

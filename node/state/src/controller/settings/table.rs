@@ -39,7 +39,7 @@ topic_settings! {
     }
     MAX_BATCH_BYTES, max_batch_bytes: Option<u64> {
         kind: Kind::Number(Range::new(Unit::Bytes, LEAST_BATCH_BYTES, 64 << 20).applied_from(256)),
-        default: "limits.max_batch_bytes of each node",
+        default: "limits.max_batch_bytes",
         meaning: "Largest batch as its producer sends it, at most limits.max_topic_batch_bytes. Above 4190208, gRPC clients other than Imprint's must raise their message limit.",
         kafka: Some("max.message.bytes"),
     }
@@ -72,7 +72,7 @@ topic_settings! {
     }
     SEGMENT_BYTES, segment_bytes: Option<u64> {
         kind: Kind::Number(Range::new(Unit::Bytes, 64 << 10, 16 << 30)),
-        default: "storage.segment_bytes of the node that handles the request",
+        default: "storage.segment_bytes",
         meaning: "Size at which the log rolls to a new segment. Disk space is freed in whole segments.",
         kafka: Some("segment.bytes"),
     }

@@ -504,3 +504,41 @@ async fn keys_come_from_a_file_or_with_a_bearer_token_and_any_claim_is_the_audie
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wildcard_allows_only_the_providers_users_that_the_cluster_names() {
+    let sso = Sso::start(1, &[("auth.oidc_users", "*@ours.example")]).await;
+    let (admin, all) = (&sso.secured.admin, v1::BindingOperation::All);
+    let wildcard = super::binding("*", all, v1::BindingResource::Topic, X);
+    admin
+        .access()
+        .create_bindings(vec![wildcard.clone()])
+        .await
+        .unwrap();
+    let may_see = async |subject: &str| {
+        let token = Credentials::token(&sso.token(json!({ "sub": subject })));
+        connect(&sso.secured.broker, token)
+            .admin()
+            .get_topic(X)
+            .await
+            .is_ok()
+    };
+    assert!(may_see("app@ours.example").await);
+    assert!(!may_see("app@theirs.example").await);
+    let everyone = v1::UpdateClusterConfigRequest {
+        set: [("auth.oidc_users".into(), "*".into())].into(),
+        ..Default::default()
+    };
+    admin.admin().update_cluster_config(everyone).await.unwrap();
+    assert!(may_see("app@theirs.example").await);
+    sso.let_write("oidc:app@ours.example").await;
+    admin
+        .access()
+        .create_bindings(vec![v1::Binding {
+            deny: true,
+            ..wildcard
+        }])
+        .await
+        .unwrap();
+    assert!(!may_see("app@ours.example").await);
+}

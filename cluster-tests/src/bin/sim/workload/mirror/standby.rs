@@ -25,6 +25,7 @@ const SOURCES_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/bin/sim/work
 pub fn settings() -> Vec<(&'static str, String)> {
     vec![
         ("auth.required", "true".into()),
+        ("tls.peer", "off".into()),
         ("auth.admin_password_file", PASSWORD_FILE.into()),
         ("mirror.sources_dir", SOURCES_DIR.into()),
     ]
@@ -64,7 +65,9 @@ impl Pair for Clusters {
             ..self.actor.client.options().clone()
         };
         let credentials = credentials.unwrap_or_else(|| Credentials::password("admin", PASSWORD));
-        let security = Security::default().with_credentials(credentials);
+        let security = Security::default()
+            .with_credentials(credentials)
+            .allowing_plaintext();
         let interface = Interface {
             host: Host::CLIENTS,
             network: Arc::clone(&self.actor.network),

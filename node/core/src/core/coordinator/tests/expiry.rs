@@ -13,12 +13,14 @@ const LIMIT: u64 = 64 << 10;
 /// With a group `g` that has read all five messages of `t`. About 100 such groups fit beside it.
 async fn with_idle_group(forget_after: Option<Duration>, idle: Duration) -> Arc<FakeCluster> {
     let settings = Settings::from_pairs(&[("groups.max_state_bytes", "64KiB")]).unwrap();
+    let after = forget_after.map(crate::config::format_duration);
+    let settings = settings.with("groups.forget_after", after.unwrap_or_default());
     let cluster = FakeCluster::start_with(3, &settings).await;
     create(&cluster, 1, "t", 1, 3).await;
     activate_latest_version(&cluster).await;
     for node in 1..=3 {
         let coordinator = Arc::clone(&cluster.core(node).coordinator);
-        tokio::spawn(driver::run(coordinator, forget_after));
+        tokio::spawn(driver::run(coordinator));
     }
     let core = cluster.core(1);
     core.send(send(batch(5)), &context()).await.unwrap();

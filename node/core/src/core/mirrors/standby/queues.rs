@@ -137,7 +137,7 @@ impl Round<'_> {
                 let is_another = self.following.spec.users
                     && local_names.contains(name)
                     && self.state.sections.users.by_name.contains_key(name)
-                    && !node.access.is_admin(name);
+                    && !node.access.is_superuser(name);
                 is_another.then(|| {
                     format!("its dead letters were set by {name:?}, who is another user here")
                 })

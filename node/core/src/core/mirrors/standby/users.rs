@@ -141,7 +141,7 @@ impl Round<'_> {
         let (mut wanted, mut skipped) = (Wanted::default(), BTreeSet::new());
         for (name, user) in source.by_name {
             check_user("users", &name)?;
-            if local_names.contains(name.as_str()) || self.mirrors.node.access.is_admin(&name) {
+            if local_names.contains(name.as_str()) || self.mirrors.node.access.is_superuser(&name) {
                 omissions.push(format!("user {name:?}: that name is in use here"));
                 skipped.insert(name);
             } else {

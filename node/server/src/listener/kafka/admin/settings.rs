@@ -85,7 +85,7 @@ pub(super) struct Translation<'a> {
 impl<'a> Translation<'a> {
     pub fn new(core: &'a Core) -> Self {
         let mut implicit = Settings::new();
-        settings::write_out_roll(&mut implicit, core.parts.segment_bytes);
+        settings::write_out_roll(&mut implicit, core.node.segment_bytes());
         settings::write_out_initial(&mut implicit, |feature| {
             core.controller().versions.is_on(feature)
         });
@@ -147,7 +147,7 @@ impl<'a> Translation<'a> {
     }
 
     fn stored_for(&self, row: &Row, value: &str) -> String {
-        row.nearest_to_kafka(value, self.core.node.batch_sizes.ceiling.bytes)
+        row.nearest_to_kafka(value, self.core.node.batch_sizes().ceiling.bytes)
     }
 
     /// A native call may have made them conflict, which must not block other changes.
@@ -192,13 +192,13 @@ impl<'a> Translation<'a> {
                 let limit = self
                     .core
                     .node
-                    .batch_sizes
+                    .batch_sizes()
                     .of_topic(&TopicSettings::of(settings));
                 limit.bytes.to_string()
             }
             None if row.name == SEGMENT_BYTES.name => {
                 let own = TopicSettings::of(settings).segment_bytes;
-                own.unwrap_or(self.core.parts.segment_bytes).to_string()
+                own.unwrap_or(self.core.node.segment_bytes()).to_string()
             }
             None if matches!(row.kind, Kind::Number(_)) => {
                 stored.parse().unwrap_or(-1_i64).to_string()

@@ -1,6 +1,6 @@
 //! AlterConfigs and IncrementalAlterConfigs.
 
-use super::{Edits, Target, broker, find_topic, group, logger};
+use super::{Edits, Target, broker, cluster, find_topic, group, logger};
 use crate::{
     access::{Resource, Right},
     controller::{
@@ -203,6 +203,82 @@ impl<'a> Alter<'a> {
 
     async fn apply(&self, kind: i8, name: &str, asked: Asked<'_>) -> Result<(), Failure> {
         tokio::task::consume_budget().await;
+        if kind == super::BROKER && name.is_empty() {
+            return Box::pin(self.alter_defaults(asked)).await;
+        }
+        self.alter(kind, name, asked, self.validate_only).await
+    }
+
+    /// Some defaults of all brokers are settings of the cluster.
+    async fn alter_defaults(&self, asked: Asked<'_>) -> Result<(), Failure> {
+        self.call.require(Right::AlterConfigs, Resource::Cluster)?;
+        // Kafka's tools cannot confirm.
+        let mut request = v1::UpdateClusterConfigRequest {
+            accept_risks: true,
+            dry_run: self.validate_only,
+            ..Default::default()
+        };
+        let core = &self.call.core;
+        let (replaced, incremented): (Vec<_>, Vec<_>);
+        let others = match asked {
+            Asked::Replace(configs) => {
+                let own: Vec<_>;
+                (own, replaced) = configs
+                    .iter()
+                    .cloned()
+                    .partition(|it| cluster::has(&it.name));
+                let given = own
+                    .iter()
+                    .filter_map(|it| Some((it.name.to_string(), it.value.as_ref()?.to_string())));
+                request.set.extend(given);
+                let set = cluster::changed(core, false).map(|config| config.name.to_owned());
+                request.unset = set.filter(|name| !request.set.contains_key(name)).collect();
+                // Nobody has asked for what a reset by omission deletes.
+                request.accept_risks = request.unset.is_empty();
+                Asked::Replace(&replaced)
+            }
+            Asked::Increment(configs) => {
+                let own: Vec<_>;
+                (own, incremented) = configs
+                    .iter()
+                    .cloned()
+                    .partition(|it| cluster::has(&it.name));
+                for config in own {
+                    let name = config.name.to_string();
+                    let is_new = match (config.config_operation, config.value) {
+                        (SET, Some(value)) => request
+                            .set
+                            .insert(name.clone(), value.to_string())
+                            .is_none(),
+                        (DELETE, _) => {
+                            request.unset.push(name.clone());
+                            true
+                        }
+                        _ => false,
+                    };
+                    if !is_new {
+                        let problem = format!("{name} takes one SET with a value, or one DELETE");
+                        return Err(Failure::invalid_verbatim("resources", problem));
+                    }
+                }
+                Asked::Increment(&incremented)
+            }
+        };
+        if !request.set.is_empty() || !request.unset.is_empty() {
+            self.alter(super::BROKER, "", others, true).await?;
+            core.call(request, &self.context).await?;
+        }
+        self.alter(super::BROKER, "", others, self.validate_only)
+            .await
+    }
+
+    async fn alter(
+        &self,
+        kind: i8,
+        name: &str,
+        asked: Asked<'_>,
+        validate_only: bool,
+    ) -> Result<(), Failure> {
         let (core, mut command) = (&self.call.core, ChangeConfigs::default());
         match Target::authorized(self.call, Right::AlterConfigs, kind, name)? {
             Target::Topic(name) => return Box::pin(self.alter_topic(name, asked)).await,
@@ -255,7 +331,7 @@ impl<'a> Alter<'a> {
         if is_needless {
             return Ok(());
         }
-        match self.validate_only {
+        match validate_only {
             true => Box::pin(core.validate_configs(command, &self.context)).await,
             false => core.change_configs(command, &self.context).await,
         }
@@ -282,7 +358,7 @@ impl<'a> Alter<'a> {
         let topic = topic.as_ref().map_err(Failure::clone)?;
         let after = change
             .clone()
-            .write_out_roll(core.parts.segment_bytes)
+            .write_out_roll(core.node.segment_bytes())
             .apply(current);
         // MirrorMaker repeats itself for every topic.
         let is_needless = self.refreshed.is_ok() && after == *current;

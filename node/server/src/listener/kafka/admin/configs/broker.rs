@@ -1,6 +1,6 @@
 //! The configs of a broker: the few that can be set, the defaults of topics, and node settings under Kafka's names.
 
-use super::{Config, Source, Type};
+use super::{Config, Source, Type, cluster};
 use crate::{
     config::keys,
     consumer_groups::GROUPS_PARTITIONS,
@@ -17,6 +17,10 @@ use crate::{
 
 pub(super) fn known(name: &str) -> Result<&'static Definition, Failure> {
     Definition::find(BROKER, name).ok_or_else(|| {
+        if cluster::has(name) {
+            let problem = format!("Cannot update these configs dynamically: [{name}]; it is the cluster's, so name no broker (--entity-default)");
+            return Failure::invalid_verbatim("resources", problem);
+        }
         let allowed = Vec::from_iter(BROKER.iter().map(|config| config.name)).join(", ");
         Failure::invalid_verbatim(
             "resources",
@@ -59,10 +63,13 @@ pub(super) fn check_own(core: &Core, name: &str) -> Result<(), Failure> {
 
 pub(super) fn describe(core: &Core, name: &str) -> Result<Vec<Config>, Failure> {
     if name.is_empty() {
-        return Ok(dynamic(core, &[("", Source::AllBrokers)]));
+        let mut all = dynamic(core, &[("", Source::AllBrokers)]);
+        all.extend(cluster::changed(core, false));
+        return Ok(all);
     }
     check_own(core, name)?;
     let mut all = dynamic(core, &[(name, Source::Broker), ("", Source::AllBrokers)]);
+    all.extend(cluster::changed(core, true));
     let replication = core.controller().nodes.len().min(3) as u32;
     let translation = Translation::new(core);
     all.extend(defaults(TOPIC, |one| {
@@ -77,11 +84,15 @@ pub(super) fn describe(core: &Core, name: &str) -> Result<Vec<Config>, Failure> 
     all.sort_by_key(|config| config.name);
     all.dedup_by(|default, set| {
         let is_same = default.name == set.name;
-        if is_same {
+        // The default of one of the cluster's settings is shown with the value in force.
+        if is_same && !cluster::has(set.name) {
             set.synonyms.append(&mut default.synonyms);
         }
         is_same
     });
+    for config in &mut all {
+        config.read_only &= !cluster::has(config.name);
+    }
     Ok(all)
 }
 
@@ -166,33 +177,33 @@ fn facts(core: &Core, replication: u32) -> Vec<Config> {
     let node = &core.node.settings;
     let default_replication = Some(node.get(keys::KAFKA_DEFAULT_REPLICATION)).filter(|factor| *factor > 0);
     vec![
-        fact("auto.create.topics.enable", Boolean, &node.get(keys::KAFKA_AUTO_CREATE_TOPICS), "The node setting kafka.auto_create_topics."),
+        fact("auto.create.topics.enable", Boolean, &node.get(keys::KAFKA_AUTO_CREATE_TOPICS), "The setting kafka.auto_create_topics."),
         fact("connections.max.idle.ms", Long, &node.get(keys::KAFKA_IDLE_TIMEOUT).as_millis(), "The node setting kafka.idle_timeout."),
-        fact("default.replication.factor", Int, &default_replication.unwrap_or(replication.into()), "The node setting kafka.default_replication."),
+        fact("default.replication.factor", Int, &default_replication.unwrap_or(replication.into()), "The setting kafka.default_replication."),
         fact("delete.topic.enable", Boolean, &true, FIXED),
         fact("errors.deadletterqueue.auto.create.topics.enable", Boolean, &false, FIXED),
         fact("errors.deadletterqueue.topic.name.prefix", Type::String, &"", FIXED),
-        fact("group.consumer.max.session.timeout.ms", Int, &node.get(keys::KAFKA_CONSUMER_MAX_SESSION_TIMEOUT).as_millis(), "The node setting kafka.consumer_max_session_timeout."),
-        fact("group.consumer.min.session.timeout.ms", Int, &node.get(keys::KAFKA_CONSUMER_MIN_SESSION_TIMEOUT).as_millis(), "The node setting kafka.consumer_min_session_timeout."),
-        fact("group.initial.rebalance.delay.ms", Int, &node.get(keys::KAFKA_INITIAL_REBALANCE_DELAY).as_millis(), "The node setting kafka.initial_rebalance_delay."),
-        fact("group.max.session.timeout.ms", Int, &node.get(keys::KAFKA_MAX_SESSION_TIMEOUT).as_millis(), "The node setting kafka.max_session_timeout."),
-        fact("group.max.size", Int, &node.get(keys::GROUPS_MAX_MEMBERS), "The node setting groups.max_members."),
+        fact("group.consumer.max.session.timeout.ms", Int, &node.get(keys::KAFKA_CONSUMER_MAX_SESSION_TIMEOUT).as_millis(), "The setting kafka.consumer_max_session_timeout."),
+        fact("group.consumer.min.session.timeout.ms", Int, &node.get(keys::KAFKA_CONSUMER_MIN_SESSION_TIMEOUT).as_millis(), "The setting kafka.consumer_min_session_timeout."),
+        fact("group.initial.rebalance.delay.ms", Int, &node.get(keys::KAFKA_INITIAL_REBALANCE_DELAY).as_millis(), "The setting kafka.initial_rebalance_delay."),
+        fact("group.max.session.timeout.ms", Int, &node.get(keys::KAFKA_MAX_SESSION_TIMEOUT).as_millis(), "The setting kafka.max_session_timeout."),
+        fact("group.max.size", Int, &node.get(keys::GROUPS_MAX_MEMBERS), "The setting groups.max_members."),
         fact("group.min.session.timeout.ms", Int, SESSION_MS.start(), FIXED),
-        fact("group.share.max.size", Int, &node.get(keys::QUEUES_MAX_MEMBERS), "The node setting queues.max_members."),
+        fact("group.share.max.size", Int, &node.get(keys::QUEUES_MAX_MEMBERS), "The setting queues.max_members."),
         fact("inter.broker.protocol.version", Type::String, &"4.0-IV3", "For tools that choose their requests by Kafka's version."),
         fact("log.retention.check.interval.ms", Long, &node.get(keys::STORAGE_RETENTION_CHECK).as_millis(), "The node setting storage.retention_check."),
-        fact("log.retention.hours", Int, &-1, "Retention is unlimited unless a topic sets it."),
-        fact("num.partitions", Int, &node.get(keys::KAFKA_DEFAULT_PARTITIONS), "The node setting kafka.default_partitions."),
+        fact("log.retention.hours", Int, &node.get(keys::TOPICS_DEFAULT_RETENTION).map_or(-1, |time| time.as_secs().div_ceil(3600) as i64), "The setting topics.default_retention, rounded up."),
+        fact("num.partitions", Int, &node.get(keys::KAFKA_DEFAULT_PARTITIONS), "The setting kafka.default_partitions."),
         fact("offset.metadata.max.bytes", Int, &MAX_METADATA_BYTES, FIXED),
-        fact("offsets.retention.minutes", Int, &node.get(keys::GROUPS_FORGET_AFTER).map_or(i32::MAX as u64, |after| after.as_secs() / 60), "The node setting groups.forget_after; the highest value if that is not set."),
+        fact("offsets.retention.minutes", Int, &node.get(keys::GROUPS_FORGET_AFTER).map_or(i32::MAX as u64, |after| after.as_secs() / 60), "The setting groups.forget_after; the highest value if that is not set."),
         fact("offsets.topic.num.partitions", Int, &GROUPS_PARTITIONS, FIXED),
         fact("offsets.topic.replication.factor", Int, &replication, REPLICAS),
         fact("remote.log.storage.system.enable", Boolean, &core.controller().sections.tiering.url.is_some(), "Whether `imprint cluster tiering` has set a bucket."),
         fact("socket.request.max.bytes", Int, &node.get(keys::KAFKA_MAX_REQUEST_BYTES), "The node setting kafka.max_request_bytes."),
-        fact("transaction.max.timeout.ms", Int, &node.get(keys::TRANSACTIONS_MAX_TIMEOUT).as_millis(), "The node setting transactions.max_timeout."),
+        fact("transaction.max.timeout.ms", Int, &node.get(keys::TRANSACTIONS_MAX_TIMEOUT).as_millis(), "The setting transactions.max_timeout."),
         fact("transaction.state.log.min.isr", Int, &(replication / 2 + 1), "A majority of the replicas."),
         fact("transaction.state.log.num.partitions", Int, &transactions::PARTITIONS, FIXED),
         fact("transaction.state.log.replication.factor", Int, &replication, REPLICAS),
-        fact("transactional.id.expiration.ms", Int, &node.get(keys::TRANSACTIONS_FORGET_AFTER).as_millis(), "The node setting transactions.forget_after."),
+        fact("transactional.id.expiration.ms", Int, &node.get(keys::TRANSACTIONS_FORGET_AFTER).as_millis(), "The setting transactions.forget_after."),
     ]
 }

@@ -2,6 +2,7 @@
 
 mod alter;
 mod broker;
+mod cluster;
 mod describe;
 mod group;
 mod logger;

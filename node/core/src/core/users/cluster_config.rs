@@ -1,0 +1,271 @@
+//! The calls that show and change the cluster's settings.
+
+use super::UserAdmin;
+use crate::{
+    access::{Resource, Right, users::is_sso},
+    config::{
+        check_shared, format_size,
+        keys::{self, Key},
+    },
+    controller::{
+        ControllerState,
+        cluster_settings::{ChangeSettings, ClusterSettings, Source, height},
+        mutation::Mutation,
+    },
+    failure::{Failure, Subreason},
+    request::context::CallContext,
+    version::CLUSTER_SETTINGS,
+};
+use imprint_proto::v1;
+use std::collections::BTreeMap;
+
+/// One of the cluster's keys, by its own name or Kafka's.
+fn known(field: &str, name: &str) -> Result<&'static Key, Failure> {
+    let mut shared = keys::shared();
+    if let Some((key, _)) = shared.find(|(key, it)| key.path == name || it.kafka == Some(name)) {
+        return Ok(key);
+    }
+    let name = format!("{name:.100}");
+    let problem = match (keys::find(&name), keys::nearest(&name)) {
+        (Some(_), _) => format!(
+            "{name} belongs to each node: change it in the node's configuration, and restart"
+        ),
+        (None, Some(near)) => format!("unknown setting {name:?}, did you mean {near}?"),
+        (None, None) => {
+            format!("unknown setting {name:?}; `imprint cluster config get` lists them")
+        }
+    };
+    Err(Failure::invalid(field, problem))
+}
+
+/// A value of Kafka's config in the setting's own notation: the unit is in Kafka's name, and -1 is no limit.
+fn from_kafka(key: &Key, name: &str, value: &str) -> String {
+    let value = value.trim();
+    let unit = [(".ms", "ms"), (".minutes", "m")]
+        .into_iter()
+        .find(|(end, _)| name.ends_with(end));
+    match (value.parse::<i64>(), unit) {
+        (Ok(-1), _) if key.default.is_empty() => String::new(),
+        (Ok(count), _)
+            if key.default.is_empty()
+                && name.ends_with(".minutes")
+                && count == i64::from(i32::MAX) =>
+        {
+            String::new()
+        }
+        (Ok(_), Some((_, unit))) => format!("{value}{unit}"),
+        _ if value == "delete,compact" => "compact,delete".to_owned(),
+        _ => value.to_owned(),
+    }
+}
+
+fn checked(request: &v1::UpdateClusterConfigRequest) -> Result<ChangeSettings, Failure> {
+    let mut changes = BTreeMap::new();
+    let set = request
+        .set
+        .iter()
+        .map(|(name, value)| ("set", name, Some(value)));
+    for (field, name, value) in set.chain(request.unset.iter().map(|name| ("unset", name, None))) {
+        let key = known(field, name)?;
+        let value = value.map(|value| match key.path == name {
+            true => check_shared(key, value),
+            false => check_shared(key, &from_kafka(key, name, value)),
+        });
+        let value = value
+            .transpose()
+            .map_err(|problem| Failure::invalid(&format!("set.{name}"), problem))?;
+        if changes.insert(key.path.to_owned(), value).is_some() {
+            return Err(Failure::invalid(
+                field,
+                format!("{} is named twice", key.path),
+            ));
+        }
+    }
+    match changes.is_empty() {
+        true => Err(Failure::invalid("set", "nothing is set or unset")),
+        false => Ok(ChangeSettings { changes }),
+    }
+}
+
+impl UserAdmin {
+    pub(in crate::core) async fn get_cluster_config(
+        &self,
+        _: v1::GetClusterConfigRequest,
+        context: &CallContext,
+    ) -> Result<v1::ClusterConfig, Failure> {
+        let may_be_stale = self
+            .current(&context.within(context.left() / 2))
+            .await
+            .is_err();
+        let settings = self.described(&self.node.cluster_settings(), |_| true, context);
+        Ok(v1::ClusterConfig {
+            settings,
+            risks: Vec::new(),
+            may_be_stale,
+        })
+    }
+
+    pub(in crate::core) async fn update_cluster_config(
+        &self,
+        request: v1::UpdateClusterConfigRequest,
+        context: &CallContext,
+    ) -> Result<v1::ClusterConfig, Failure> {
+        let change = checked(&request)?;
+        self.node.check_formed()?;
+        Box::pin(self.control.need_feature(CLUSTER_SETTINGS, context)).await?;
+        Box::pin(self.control.await_reported_settings(context)).await?;
+        let before = self.node.controller();
+        let mut after = ControllerState::clone(&before);
+        change.clone().apply(&mut after)?;
+        let (old, new) = (
+            &before.sections.cluster_settings,
+            &after.sections.cluster_settings,
+        );
+        self.check_logins(&change, new, context)?;
+        self.check_batch_limit(&change, new)?;
+        let risks = self.risks(old, new);
+        let settings = self.described(new, |key| change.changes.contains_key(key.path), context);
+        if !request.dry_run {
+            if !risks.is_empty() && !request.accept_risks {
+                return Err(Subreason::ConfirmationRequired.failure(format!(
+                    "{}. To accept that, pass --yes (accept_risks in gRPC)",
+                    risks.join(", and ")
+                )));
+            }
+            self.change(change, context).await?;
+        }
+        Ok(v1::ClusterConfig {
+            settings,
+            risks,
+            may_be_stale: false,
+        })
+    }
+
+    fn described(
+        &self,
+        all: &ClusterSettings,
+        is_wanted: impl Fn(&Key) -> bool,
+        context: &CallContext,
+    ) -> Vec<v1::ClusterSetting> {
+        let sees_admins = self
+            .node
+            .access
+            .may(context, Right::Describe, Resource::Users);
+        let listed = keys::shared().map(|(key, _)| key);
+        let listed = listed
+            .filter(|key| is_wanted(key) && (sees_admins || key.path != keys::AUTH_ADMINS.path));
+        let described = listed.map(|key| {
+            let (value, source) = self.node.shared_value(all, key);
+            let are_equal = all.of_nodes(key.path).all(|(_, own)| own == value);
+            let source = match source {
+                Source::Command => "command",
+                Source::Nodes | Source::Node
+                    if are_equal && value == key.canonical(key.default) =>
+                {
+                    "default"
+                }
+                Source::Nodes => "nodes",
+                Source::Earlier => "earlier",
+                Source::Highest => "highest",
+                Source::Node => "node",
+            };
+            let node_values = all.of_nodes(key.path).filter(|_| !are_equal);
+            v1::ClusterSetting {
+                name: key.path.to_owned(),
+                source: source.to_owned(),
+                node_values: node_values
+                    .map(|(node, own)| (node, own.to_owned()))
+                    .collect(),
+                value,
+            }
+        });
+        described.collect()
+    }
+
+    fn risks(&self, old: &ClusterSettings, new: &ClusterSettings) -> Vec<String> {
+        let risks = keys::shared().filter_map(|(key, shared)| {
+            let [old_value, value] = [old, new].map(|all| self.node.shared_value(all, key).0);
+            let risk = match key.path {
+                path if path == keys::AUTH_REQUIRED.path => (value == "false"
+                    && (old_value == "true" || old.has_closed_node() && !new.has_closed_node()))
+                .then_some("lets anyone who reaches a node read and delete all data"),
+                _ => shared
+                    .loss
+                    .filter(|_| height(key, &value) < height(key, &old_value)),
+            };
+            Some(format!("{}={value} {}", key.path, risk?))
+        });
+        risks.collect()
+    }
+
+    /// Refuses a change that its caller could not take back, and logins that a peer port would bypass.
+    fn check_logins(
+        &self,
+        change: &ChangeSettings,
+        new: &ClusterSettings,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let [required, admins] = [keys::AUTH_REQUIRED.path, keys::AUTH_ADMINS.path];
+        let value = |path| {
+            keys::find(path)
+                .map(|key| self.node.shared_value(new, key).0)
+                .unwrap_or_default()
+        };
+        let is_changed = |path| change.changes.contains_key(path);
+        if is_changed(admins) && keys::items(&value(admins)).all(is_sso) {
+            let problem =
+                "needs a name without oidc:, for which auth.admin_password_file can give a way in";
+            return Err(Failure::invalid("set.auth.admins", problem));
+        }
+        let is_closed = value(required) == "true" || new.has_closed_node();
+        let Some(client) = context
+            .principal()
+            .filter(|_| is_closed && (is_changed(required) || is_changed(admins)))
+        else {
+            return Ok(());
+        };
+        let stays_admin = client
+            .user()
+            .is_some_and(|user| keys::items(&value(admins)).any(|name| name == user));
+        if !stays_admin && !self.node.access.is_granted_cluster(client) {
+            return Err(Failure::invalid(
+                "set",
+                "you could not undo this change: log in as a user who stays in auth.admins, or has the admin right on the cluster",
+            ));
+        }
+        let open = Vec::from_iter(new.open_peer_ports.iter().map(u64::to_string));
+        if is_changed(required) && !open.is_empty() {
+            return Err(Failure::invalid(
+                "set",
+                format!(
+                    "anyone who reaches the peer port of node {} could bypass logins: first give the nodes TLS, or tls.peer = \"off\" to accept that",
+                    open.join(", ")
+                ),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Each node's buffers were sized at its start.
+    fn check_batch_limit(
+        &self,
+        change: &ChangeSettings,
+        all: &ClusterSettings,
+    ) -> Result<(), Failure> {
+        let key = known("set", keys::LIMITS_MAX_BATCH_BYTES.path)?;
+        let ceilings = all.of_nodes(keys::LIMITS_MAX_TOPIC_BATCH_BYTES.path);
+        let most = ceilings
+            .map(|(_, bytes)| height(key, bytes))
+            .fold(self.node.limits().partition_bytes, u64::min);
+        match change.changes.get(key.path) {
+            Some(Some(value)) if height(key, value) > most => Err(Failure::invalid(
+                &format!("set.{}", key.path),
+                format!(
+                    "{value} is above {}: first raise limits.max_topic_batch_bytes and limits.partition_bytes on each node",
+                    format_size(most)
+                ),
+            )),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Shares `limits.max_connections` among clients.
+//!
+//! Each connection is *claimed* for a holder: its user where logins are required, else its address. No holder gets more than three
+//! quarters, and the last few places are for administrators. A connection without a holder gives way to a new one, so an administrator
+//! can always log in.
+
+use parking_lot::Mutex;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+/// A connection has this long to log in before it gives way.
+const GRACE: Duration = Duration::from_secs(1);
+const MAX_RESERVE: usize = 32;
+
+pub struct Connections {
+    limit: usize,
+    open: Mutex<Open>,
+}
+
+#[derive(Default)]
+struct Open {
+    admitted: u64,
+    /// By their numbers, so the oldest is first.
+    unclaimed: BTreeMap<u64, (Instant, CancellationToken)>,
+    claimed: usize,
+    by_holder: BTreeMap<String, usize>,
+}
+
+/// One connection's place, until it is dropped.
+pub struct Place {
+    connections: Arc<Connections>,
+    number: u64,
+    holder: OnceLock<String>,
+    /// The connection must close.
+    pub evicted: CancellationToken,
+}
+
+impl Connections {
+    pub fn new(limit: usize) -> Arc<Self> {
+        let open = Mutex::default();
+        Arc::new(Self { limit, open })
+    }
+
+    /// The most that one holder gets.
+    pub fn share(&self) -> usize {
+        self.limit - self.limit / 4
+    }
+
+    /// The holder with the most connections, and their number.
+    pub fn largest(&self) -> Option<(String, usize)> {
+        let open = self.open.lock();
+        let (holder, count) = open.by_holder.iter().max_by_key(|(_, count)| **count)?;
+        Some((holder.clone(), *count))
+    }
+
+    /// `None` if the node is full.
+    pub fn admit(self: &Arc<Self>) -> Option<Arc<Place>> {
+        let mut open = self.open.lock();
+        if open.claimed + open.unclaimed.len() >= self.limit {
+            let oldest = open.unclaimed.first_entry();
+            let (_, evicted) = oldest.filter(|it| it.get().0.elapsed() >= GRACE)?.remove();
+            evicted.cancel();
+        }
+        open.admitted += 1;
+        let (number, evicted) = (open.admitted, CancellationToken::new());
+        open.unclaimed
+            .insert(number, (Instant::now(), evicted.clone()));
+        Some(Arc::new(Place {
+            connections: Arc::clone(self),
+            number,
+            holder: OnceLock::new(),
+            evicted,
+        }))
+    }
+}
+
+impl Place {
+    pub fn is_claimed(&self) -> bool {
+        self.holder.get().is_some()
+    }
+
+    /// `holder` is as in a sentence. The first claim that succeeds holds.
+    pub fn claim(&self, holder: String, is_admin: bool) -> Result<(), String> {
+        let (all, limit) = (&self.connections, self.connections.limit);
+        let mut open = all.open.lock();
+        if self.is_claimed() {
+            return Ok(());
+        }
+        let reserve = if is_admin {
+            0
+        } else {
+            MAX_RESERVE.min(limit / 16)
+        };
+        if open
+            .by_holder
+            .get(&holder)
+            .is_some_and(|count| *count >= all.share())
+        {
+            return Err(format!(
+                "{holder} has {} connections, its share of limits.max_connections ({limit})",
+                all.share()
+            ));
+        }
+        if open.claimed + reserve >= limit || open.unclaimed.remove(&self.number).is_none() {
+            return Err(format!(
+                "limits.max_connections is reached ({limit}, of which {reserve} are kept for administrators)"
+            ));
+        }
+        open.claimed += 1;
+        *open.by_holder.entry(holder.clone()).or_default() += 1;
+        self.holder.get_or_init(|| holder);
+        Ok(())
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let mut open = self.connections.open.lock();
+        open.unclaimed.remove(&self.number);
+        let Some(holder) = self.holder.get() else {
+            return;
+        };
+        open.claimed -= 1;
+        match open.by_holder.get_mut(holder) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => _ = open.by_holder.remove(holder),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn no_holder_takes_all_and_an_administrator_finds_a_place() {
+        let all = Connections::new(64);
+        let fill = |holder: &str| {
+            let claimed = || {
+                all.admit()
+                    .filter(|it| it.claim(holder.into(), false).is_ok())
+            };
+            Vec::from_iter(std::iter::from_fn(claimed))
+        };
+        let (first, second) = (fill("a"), fill("b"));
+        assert_eq!((first.len(), second.len()), (48, 12));
+        let anonymous = Vec::from_iter(std::iter::from_fn(|| all.admit()));
+        assert_eq!(anonymous.len(), 4);
+        tokio::time::sleep(GRACE).await;
+        let admin = all.admit().unwrap();
+        admin.claim("admin".into(), true).unwrap();
+        assert!(anonymous[0].evicted.is_cancelled() && !anonymous[1].evicted.is_cancelled());
+        assert!(anonymous[0].claim("admin".into(), true).is_err());
+        drop((first, anonymous));
+        assert_eq!(all.largest(), Some(("b".into(), 12)));
+        assert_eq!(fill("c").len(), 47);
+    }
+}

@@ -320,7 +320,7 @@ bytes, and has `key_error` or `payload_error`.
 
 With `--group`, partitions are assigned among the members of the consumer group, and `--from` applies only to partitions without a \
 committed offset; one that is newer than the group's commits starts at its beginning. A message is processed once it is written to \
-stdout and, if that is a pipe, read from it (a stdout closed from the start acts like /dev/null). With `--exec`, the command must exit \
+stdout and, if that is a pipe or socket, read from it (a stdout closed from the start acts like /dev/null). With `--exec`, the command must exit \
 with 0, and the same applies to its output. After a crash, uncommitted messages are redelivered.
 
 With `--queue`, any number of workers share the partitions, and each processed message is accepted. An `--exec` command that exits \

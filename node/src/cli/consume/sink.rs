@@ -1,14 +1,16 @@
 //! The stdout of a group member or a worker, which must know what has reached its reader before it finishes a message.
 //!
 //! A write to a pipe succeeds although the reader may never take the bytes. So each batch waits until the pipe is empty.
+//! Some shells and runtimes join programs by a socket instead, which tells only whether it is empty.
 //! A reader may also exit with bytes in a buffer of its own, as `head` does. So batches start at one message, and grow only while
 //! the reader keeps up. That also keeps a slow reader from holding messages beyond their time limit.
 
 use crate::cli::exit::CliError;
 use crate::cli::output::is_reader_gone;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
-use std::os::unix::fs::FileTypeExt;
+use std::os::{fd::AsRawFd, unix::fs::FileTypeExt};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -25,6 +27,9 @@ const LINGER: Duration = Duration::from_secs(1);
 pub(super) struct Sink<'a> {
     out: &'a mut BufWriter<File>,
     is_pipe: bool,
+    is_socket: bool,
+    /// A write that fails may take the socket's error, which tells of unread bytes.
+    has_failed: bool,
     written_bytes: u64,
     taken_bytes: u64,
     /// `written_bytes` after each message of the batch.
@@ -34,10 +39,14 @@ pub(super) struct Sink<'a> {
 
 impl<'a> Sink<'a> {
     pub fn new(out: &'a mut BufWriter<File>) -> io::Result<Self> {
-        let is_pipe = out.get_ref().metadata()?.file_type().is_fifo();
+        let kind = out.get_ref().metadata()?.file_type();
+        let is_socket = cfg!(target_os = "linux") && kind.is_socket();
+        let is_pipe = kind.is_fifo() || is_socket;
         Ok(Sink {
             out,
             is_pipe,
+            is_socket,
+            has_failed: false,
             written_bytes: 0,
             taken_bytes: 0,
             message_ends: Vec::new(),
@@ -59,7 +68,7 @@ impl<'a> Sink<'a> {
     /// [`Sink::messages_taken`] tells how far the reader got.
     pub async fn hand_over(&mut self) -> Result<(), CliError> {
         let began = Instant::now();
-        self.out.flush()?;
+        self.flush()?;
         self.wait_for_reader().await?;
         let count = self.message_ends.len();
         if self.is_pipe && began.elapsed() > KEEPS_UP_WITHIN {
@@ -102,6 +111,10 @@ impl<'a> Sink<'a> {
     /// A lower bound, since the pipe may also hold bytes of other writers.
     fn count_taken(&mut self) -> io::Result<u64> {
         let in_pipe = match self.is_pipe {
+            true if self.is_socket && (self.has_failed || !was_all_read(self.out.get_ref())?) => {
+                return Ok(self.taken_bytes);
+            }
+            true if self.is_socket => 0,
             true => rustix::io::ioctl_fionread(self.out.get_ref())?,
             false => 0,
         };
@@ -111,15 +124,34 @@ impl<'a> Sink<'a> {
     }
 }
 
+#[allow(
+    unsafe_code,
+    reason = "the length of a socket's queue has no safe wrapper"
+)]
+fn was_all_read(socket: &File) -> io::Result<bool> {
+    let mut queued: libc::c_int = 0;
+    // SAFETY: the descriptor is open, and this request writes one int.
+    if unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut queued) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // A reader that exits with unread bytes leaves an error, and then an empty queue.
+    let mut watched = [PollFd::new(socket, PollFlags::empty())];
+    poll(&mut watched, Some(&Timespec::default()))?;
+    Ok(queued == 0 && !watched[0].revents().contains(PollFlags::ERR))
+}
+
 impl Write for Sink<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let count = self.out.write(bytes)?;
+        let count = self
+            .out
+            .write(bytes)
+            .inspect_err(|_| self.has_failed = true)?;
         self.written_bytes += count as u64;
         Ok(count)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.out.flush()
+        self.out.flush().inspect_err(|_| self.has_failed = true)
     }
 }
 
@@ -151,6 +183,21 @@ mod tests {
         drop(reader);
         assert!(sink.hand_over().await.unwrap_err().is_closed_pipe());
         assert_eq!(sink.messages_taken().await, 2);
+    }
+
+    #[tokio::test]
+    async fn a_batch_that_stays_in_a_socket_is_not_taken() {
+        for (read_bytes, taken) in [(14, 0), (25, 5)] {
+            let (mut reader, writer) = std::os::unix::net::UnixStream::pair().unwrap();
+            let mut out = BufWriter::new(File::from(OwnedFd::from(writer)));
+            let mut sink = Sink::new(&mut out).unwrap();
+            write_lines(&mut sink, 5);
+            sink.flush().unwrap();
+            assert_eq!(sink.count_taken().unwrap(), 0);
+            reader.read_exact(&mut vec![0; read_bytes]).unwrap();
+            drop(reader);
+            assert_eq!(sink.messages_taken().await, taken);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -192,10 +192,11 @@ async fn a_node_that_missed_the_closing_admits_no_stranger_while_it_catches_up()
     cluster.start_all().await;
     says_at(&cluster, 3, "cluster wait-ready", 0, "");
     cluster.stop(3);
-    ok(
-        &cluster,
-        &format!("cluster config set auth.required=true {admin}"),
-    );
+    let closing = format!("cluster config set auth.required=true {admin}");
+    let risk = "node 3 cannot be reached";
+    comes_to_say(&cluster, 1, &format!("{closing} --dry-run"), risk).await;
+    says_at(&cluster, 1, &closing, 2, risk);
+    ok(&cluster, &format!("{closing} --yes"));
     cluster.kill_all();
     cluster.start_node(3);
     let server = cluster.node(3).client.clone();
@@ -287,6 +288,8 @@ async fn files_count_once_all_agree_and_a_command_overrides_them_on_every_node()
         ("set groups.max_members=0", "out of range"),
         ("set groups.max_member=9", "did you mean groups.max_members"),
         ("set rack=a", "belongs to each node"),
+        ("set topics.min_replication=5", "above the 3 node(s)"),
+        ("set kafka.default_replication=1", "is below topics.min"),
         ("set groups.forget_after=1h", "deletes the consumer groups"),
     ] {
         says(&cluster, &format!("cluster config {line}"), 2, text);

@@ -11,6 +11,8 @@ use imprint_cluster_tests::load::{Load, batch_of};
 use imprint_cluster_tests::tamper::noise;
 use imprint_corpus::eventually;
 
+use crate::mirror::ok;
+
 const TOPIC: &str = "events";
 /// Holds most of the bytes.
 const BULK: &str = "bulk";
@@ -250,4 +252,25 @@ async fn only_a_dead_nodes_volume_is_retired_and_a_dry_run_changes_nothing() {
     std::fs::rename(&lost, &cluster.node(2).data_dir).expect("there");
     cluster.start_node(2);
     cluster.wait_ready().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleting_a_topic_whose_only_replica_was_lost_makes_its_node_healthy() {
+    let mut cluster = Cluster::start().await;
+    ok(&cluster, "topic create solo -r 1");
+    ok(&cluster, "topic move solo --to 3 --wait");
+    cluster.kill(3);
+    lose_volume(&cluster, 3);
+    replace(&cluster, 3).await;
+    cluster.start_node(3);
+    let health = || cluster.imprint_at(3, &["cluster", "health"]);
+    eventually!("health advises the deletion", health(), |found| {
+        String::from_utf8_lossy(&found.stdout).contains("delete the topic")
+    })
+    .await;
+    ok(&cluster, "topic delete solo --yes");
+    eventually!("node 3 is healthy", health(), |found| found
+        .status
+        .success())
+    .await;
 }

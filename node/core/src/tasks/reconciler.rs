@@ -235,6 +235,12 @@ async fn apply(
     let mut plan = plan(state, &present);
     plan.open
         .retain(|replica| !occupied.contains(&replica.group));
+    // A replica that waits to be opened on a new volume has stored nothing.
+    let (down, was_deleted) = (replicas.down().into_iter(), state.deleted_groups());
+    plan.remove.extend(
+        down.map(|one| one.group)
+            .filter(|group| was_deleted(*group)),
+    );
     let wanted = plan.open.len();
     if !may_create {
         let stored = btree::set(present.stored);
@@ -242,7 +248,7 @@ async fn apply(
     }
     let is_deferred = plan.open.len() < wanted;
     let clean = removals.remove(plan.remove).await.is_empty() && occupied.is_empty();
-    core.forget_remote(state.deleted_groups());
+    core.forget_remote(was_deleted);
     let open = |replica: OpenReplica| {
         let (topic, partition) = partitions[&replica.group.0];
         let (core, state, topic, partition) = (

@@ -16,7 +16,7 @@ use crate::{
     request::context::CallContext,
     version::CLUSTER_SETTINGS,
 };
-use imprint_proto::v1;
+use imprint_proto::{ids::NodeId, v1};
 use std::collections::BTreeMap;
 
 /// One of the cluster's keys, by its own name or Kafka's.
@@ -123,7 +123,9 @@ impl UserAdmin {
         );
         self.check_logins(&change, new, context)?;
         self.check_batch_limit(&change, new)?;
-        let risks = self.risks(old, new);
+        self.check_replication(&change, &after)?;
+        let mut risks = self.risks(old, new);
+        risks.extend(self.left_open(old, new));
         let settings = self.described(new, |key| change.changes.contains_key(key.path), context);
         if !request.dry_run {
             if !risks.is_empty() && !request.accept_risks {
@@ -198,6 +200,50 @@ impl UserAdmin {
         risks.collect()
     }
 
+    fn value_of(&self, all: &ClusterSettings, path: &str) -> String {
+        let value = keys::find(path).map(|key| self.node.shared_value(all, key).0);
+        value.unwrap_or_default()
+    }
+
+    /// A node that is cut off cannot learn that logins were turned on.
+    fn left_open(&self, old: &ClusterSettings, new: &ClusterSettings) -> Option<String> {
+        let path = keys::AUTH_REQUIRED.path;
+        let closes = self.value_of(old, path) != "true" && self.value_of(new, path) == "true";
+        let away = new.of_nodes(path).map(|(node, _)| node);
+        let away = away.filter(|node| closes && !self.node.is_alive(NodeId(*node)));
+        let away = Vec::from_iter(away.map(|node| node.to_string())).join(", ");
+        (!away.is_empty()).then(|| {
+            format!(
+                "node {away} cannot be reached, and lets anyone read its messages until it hears from the others"
+            )
+        })
+    }
+
+    /// Refuses factors with which no topic could be created.
+    fn check_replication(
+        &self,
+        change: &ChangeSettings,
+        state: &ControllerState,
+    ) -> Result<(), Failure> {
+        let paths = [
+            keys::TOPICS_MIN_REPLICATION.path,
+            keys::KAFKA_DEFAULT_REPLICATION.path,
+        ];
+        let all = &state.sections.cluster_settings;
+        let [least, of_kafka] = paths.map(|path| self.value_of(all, path).parse().unwrap_or(0));
+        let [sets_least, sets_kafkas] =
+            paths.map(|path| matches!(change.changes.get(path), Some(Some(_))));
+        let nodes = state.placeable_nodes().len();
+        let problem = if sets_least && least > nodes {
+            format!("{}={least} is above the {nodes} node(s)", paths[0])
+        } else if (sets_least || sets_kafkas) && (1..least).contains(&of_kafka) {
+            format!("{}={of_kafka} is below {}={least}", paths[1], paths[0])
+        } else {
+            return Ok(());
+        };
+        Err(Failure::invalid("set", problem))
+    }
+
     /// Refuses a change that its caller could not take back, and logins that a peer port would bypass.
     fn check_logins(
         &self,
@@ -206,11 +252,7 @@ impl UserAdmin {
         context: &CallContext,
     ) -> Result<(), Failure> {
         let [required, admins] = [keys::AUTH_REQUIRED.path, keys::AUTH_ADMINS.path];
-        let value = |path| {
-            keys::find(path)
-                .map(|key| self.node.shared_value(new, key).0)
-                .unwrap_or_default()
-        };
+        let value = |path| self.value_of(new, path);
         let is_changed = |path| change.changes.contains_key(path);
         if is_changed(admins) && keys::items(&value(admins)).all(is_sso) {
             let problem =

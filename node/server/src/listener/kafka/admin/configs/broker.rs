@@ -22,9 +22,10 @@ pub(super) fn known(name: &str) -> Result<&'static Definition, Failure> {
             return Failure::invalid_verbatim("resources", problem);
         }
         let allowed = Vec::from_iter(BROKER.iter().map(|config| config.name)).join(", ");
+        let shared = Vec::from_iter(cluster::all().map(|(name, _)| name)).join(", ");
         Failure::invalid_verbatim(
             "resources",
-            format!("Cannot update these configs dynamically: [{name}]; allowed: {allowed}"),
+            format!("Cannot update these configs dynamically: [{name}]; allowed: {allowed}; with --entity-default also: {shared}"),
         )
     })
 }

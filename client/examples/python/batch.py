@@ -2,7 +2,7 @@
 
 import struct
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
 from xxhash import xxh3_64_intdigest as xxh3
@@ -59,7 +59,8 @@ def partition_for_key(key: bytes, partitions: int, partitioner: str) -> int:
     """`partitioner` is the topic's, once it is settled. An older server names none."""
     if partitions == 1:
         return 0
-    return {"murmur2": murmur2, "crc32": zlib.crc32, "xxh3": xxh3, "": xxh3}[partitioner](key) % partitions
+    hashes: dict[str, Callable[[bytes], int]] = {"murmur2": murmur2, "crc32": zlib.crc32, "xxh3": xxh3, "": xxh3}
+    return hashes[partitioner](key) % partitions
 
 
 def header(name: bytes, value: bytes) -> bytes:

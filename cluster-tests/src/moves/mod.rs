@@ -241,6 +241,11 @@ impl<'a, S: Sites> Move<'a, S> {
                 Err(error) => error.to_string(),
             };
             request.accept_aborted |= said.contains("--accept-aborted");
+            // Its commit at the source after its move is the script's own doing.
+            let moved = self.link.named("moved");
+            if said.contains(&format!("group {moved:?} is no longer followed")) {
+                request.keep_groups.push(moved);
+            }
             if said.contains("mirror accept") {
                 self.accept().await;
             } else if said.contains("is halted") {

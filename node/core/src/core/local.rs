@@ -223,15 +223,8 @@ impl LocalNode {
                 .values()
                 .all(|one| one.is_internal())
         };
-        let Some(seeker) = self.cluster.sought_by().filter(|_| is_empty()) else {
-            return Ok(());
-        };
-        let message = format!(
-            "this node formed an empty cluster of its own, but node {seeker} of another cluster expects a member at its peer address. \
-             To rejoin, start it on its former volume, or on an empty data directory with seeds that name node {seeker}. To keep it \
-             apart, give it another peer address"
-        );
-        Err(Failure::new(Reason::NotReady, message))
+        let seeker = self.cluster.sought_by().filter(|_| is_empty());
+        seeker.map_or(Ok(()), |seeker| Err(Access::stray(seeker)))
     }
 
     pub(super) fn check_not_stopping(&self) -> Result<(), Failure> {

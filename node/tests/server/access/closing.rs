@@ -198,6 +198,8 @@ async fn a_user_who_leaks_connections_leaves_room_for_others_and_is_named() {
         "{problems}"
     );
     admin.access().delete_user(&leaker.name).await.unwrap();
+    // The node may still be full, and a connection gives way only after a second without a login.
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     let mut wire = secured.broker.connect().await;
     assert_eq!(
         sasl_plain(&mut wire, format!("\0admin\0{PASSWORD}")).await,

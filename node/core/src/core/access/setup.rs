@@ -10,6 +10,7 @@ use crate::{
     failure::{Failure, Reason, Subreason},
     request::context::CallContext,
 };
+use imprint_proto::ids::NodeId;
 use parking_lot::RwLock;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use tokio::sync::Notify;
@@ -150,6 +151,15 @@ impl Access {
         self.setup.is_known.store(is_known, SeqCst);
     }
 
+    pub(in crate::core) fn stray(seeker: NodeId) -> Failure {
+        let message = format!(
+            "this node formed an empty cluster of its own, but node {seeker} of another cluster expects a member at its peer address. \
+             To rejoin, start it on its former volume, or on an empty data directory with seeds that name node {seeker}. To keep it \
+             apart, give it another peer address"
+        );
+        Failure::new(Reason::NotReady, message)
+    }
+
     /// The cluster may require logins although this node's own settings do not. So until it knows, it shows only its status.
     pub(super) fn check_settings_known(
         &self,
@@ -164,6 +174,9 @@ impl Access {
         };
         if self.knows_settings() || principal.origin.is_none() || needs.iter().all(is_status) {
             return Ok(());
+        }
+        if let Some(seeker) = self.cluster.sought_by() {
+            return Err(Self::stray(seeker));
         }
         let message = match self.cluster.cluster_id() {
             None => format!(

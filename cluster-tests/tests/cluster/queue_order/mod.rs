@@ -60,22 +60,7 @@ async fn a_restore_and_a_promotion_keep_the_mode_and_the_order() {
     ok(&main, &format!("backup {vault}"));
     member.leave().await;
 
-    let (standby, servers) = (start_one_node(None).await, main.servers().join(","));
-    let link = "--topics * --follow queues --all-resources";
-    ok(
-        &standby,
-        &format!("mirror create main --imprint {servers} {link}"),
-    );
-    wait_says(&standby, &format!("group describe {NAME}"), "next due").await;
-    ok(&standby, "mirror promote --link main");
-    drop(main);
-    assert_resumes(&standby).await;
-    drop(standby);
-    for part in [String::new(), format!("--topic {NAME} --offsets")] {
-        let restored = start_one_node(None).await;
-        ok(&restored, &format!("restore {vault} {part}"));
-        assert_resumes(&restored).await;
-    }
+    check_copies(main, vault, "next due", assert_resumes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -95,22 +80,7 @@ async fn a_restart_a_restore_and_a_promotion_keep_the_kept_messages_and_their_ke
     let vault = vault.path().display();
     ok(&main, &format!("backup {vault}"));
 
-    let (standby, servers) = (start_one_node(None).await, main.servers().join(","));
-    let link = "--topics * --follow queues --all-resources";
-    ok(
-        &standby,
-        &format!("mirror create main --imprint {servers} {link}"),
-    );
-    wait_says(&standby, &format!("group describe {NAME}"), "are kept").await;
-    ok(&standby, "mirror promote --link main");
-    drop(main);
-    assert_keeps(&standby).await;
-    drop(standby);
-    for part in [String::new(), format!("--topic {NAME} --offsets")] {
-        let restored = start_one_node(None).await;
-        ok(&restored, &format!("restore {vault} {part}"));
-        assert_keeps(&restored).await;
-    }
+    check_copies(main, vault, "are kept", assert_keeps).await;
 }
 
 /// Offset 0 is kept, 1 has its key, and 2 is finished.
@@ -143,4 +113,29 @@ async fn assert_resumes(cluster: &Cluster) {
     expect(&[(1, 2)]).await;
     member.acknowledge(Accept, &[1]).await;
     expect(&[(4, 1)]).await;
+}
+
+/// Checks a promoted mirror of `main`, once its queue's description has `shown`, and then both kinds of restore from `vault`.
+async fn check_copies(
+    main: Cluster,
+    vault: impl std::fmt::Display,
+    shown: &str,
+    check: impl AsyncFn(&Cluster),
+) {
+    let (standby, servers) = (start_one_node(None).await, main.servers().join(","));
+    let link = "--topics * --follow queues --all-resources";
+    ok(
+        &standby,
+        &format!("mirror create main --imprint {servers} {link}"),
+    );
+    wait_says(&standby, &format!("group describe {NAME}"), shown).await;
+    ok(&standby, "mirror promote --link main");
+    drop(main);
+    check(&standby).await;
+    drop(standby);
+    for part in [String::new(), format!("--topic {NAME} --offsets")] {
+        let restored = start_one_node(None).await;
+        ok(&restored, &format!("restore {vault} {part}"));
+        check(&restored).await;
+    }
 }

@@ -54,3 +54,24 @@ async fn an_old_link_gets_the_default_or_is_named_and_a_choice_stays() {
     wait_says(&standby, failover, "--ignore queue-settings").await;
     assert!(!ok(&standby, "schema list").contains("orders"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_link_from_kafka_is_refused_while_schemas_here_may_share_ids_with_its_records() {
+    let _pair = Cluster::lock_pair();
+    let mut source = Cluster::prepare_growing(1, 0).await;
+    source.enable_kafka();
+    source.start_all().await;
+    ok(&source, "topic create orders");
+    let here = one_node(&[QUICK]).await;
+    let address = source.kafka_bootstrap();
+    let create = format!("mirror create old --kafka {address} --topics orders");
+    ok(&here, &format!("{create} --dry-run"));
+    ok(&here, &register(&here, "own", "other"));
+    says(&here, &create, 1, "would decode wrongly");
+    // As an import leaves it.
+    ok(&here, "schema configure --mode readonly");
+    ok(&here, &format!("{create} --dry-run"));
+    ok(&here, "schema configure --mode readwrite");
+    ok(&here, &format!("{create} --follow none"));
+    wait_state(&here, &["orders"], "mirroring").await;
+}

@@ -158,8 +158,11 @@ impl Mirrors {
                 .mirrors
                 .links
                 .contains_key(name);
-        let Some(client) = client.source.imprint().filter(|_| is_due) else {
+        if !is_due {
             return Ok(None);
+        }
+        let Some(client) = client.source.imprint() else {
+            return self.check_no_own_schemas().await.map(|()| None);
         };
         Box::pin(self.control.need_feature(LINK_DEFAULTS, context)).await?;
         let found = self.compare_registries(client, link, &mut None).await?;
@@ -170,6 +173,19 @@ impl Mirrors {
                  --follow queues copies them anyway, and --follow schemas,queues follows the registry if nothing conflicts"
             ))
         })
+    }
+
+    /// Kafka does not tell which schema ids its records have. A registry that an import has made read-only has the source's.
+    async fn check_no_own_schemas(&self) -> Result<(), Failure> {
+        let here = self.inventory().await?;
+        let is_imported = here.is_read_only() && self.node.controller().registry_link().is_none();
+        match here.versions.is_empty() || is_imported {
+            true => Ok(()),
+            false => Err(Subreason::ConfirmationRequired.failure(
+                "the registry here has schemas, and records of the source that have one of their ids would decode wrongly. Run \
+                 `imprint schema import` first, which fails if an id is taken. If the records have no schemas, or have these, pass --follow none",
+            )),
+        }
     }
 
     /// Gives the default to a link that follows nothing unasked, unless that would hold up its records or lock a registry in use.

@@ -79,6 +79,17 @@ async fn the_backup_right_takes_a_whole_backup_and_changes_nothing() {
     ] {
         assert!(log.contains(action), "{action} is not in the audit log");
     }
+
+    let open = start(1, &[]).await;
+    for line in [
+        "restore vault",
+        "restore vault --no-users",
+        "restore vault --topic t --offsets",
+    ] {
+        shell.expect(&open, line, 1, "--allow-open");
+    }
+    shell.run(&open, "restore vault --allow-open");
+    assert_eq!(shell.run(&open, "consume t --group g -e"), "2\n");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

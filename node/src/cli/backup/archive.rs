@@ -5,7 +5,7 @@ use super::{
     format::{BackupId, Manifest},
     lacks,
     queue_settings::IgnoreArgs,
-    restore::decode,
+    restore::users_of,
     restore_topic::{self, TopicArgs},
     schemas::Saved,
     space::Space,
@@ -15,11 +15,8 @@ use super::{
 use crate::cli::{context::Context, exit::CliError, output};
 use imprint_client::v1;
 use imprint_node_state::{
-    access::{bindings::Binding, users::Users},
-    controller::settings::spelled,
-    support::suggest::suggest,
+    access::bindings::Binding, controller::settings::spelled, support::suggest::suggest,
 };
-use imprint_proto::envelope;
 use std::collections::BTreeSet;
 
 pub struct Archive(Store);
@@ -110,12 +107,7 @@ impl Archive {
     }
 
     pub async fn bindings(&self, backup: &str) -> Result<Vec<v1::Binding>, CliError> {
-        let bytes = decode("users", &self.find(backup).await?.1.users_base64)?;
-        if bytes.is_empty() {
-            return Ok(Vec::new());
-        }
-        let users: Users = envelope::decode_checked(bytes::Bytes::from(bytes))
-            .map_err(|error| CliError::Fault(format!("the backup's users are damaged: {error}")))?;
+        let users = users_of(&self.find(backup).await?.1)?;
         Ok(users.bindings.sorted.iter().map(Binding::to_wire).collect())
     }
 
@@ -147,6 +139,8 @@ impl Archive {
         manifest.topics[0]
             .groups
             .retain(|group, _| is_wanted(group));
+        // The link that made this cluster a standby has checked that.
+        manifest.requires_logins = None;
         let args = TopicArgs::with_offsets(Some(new_name).filter(|new| *new != name), ignore);
         Box::pin(restore_topic::run(
             context,

@@ -67,6 +67,9 @@ pub struct Manifest {
     pub cluster_id: String,
     pub next_partition_id: u64,
     pub next_producer_id: u64,
+    /// `None` if the cluster's release did not tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requires_logins: Option<bool>,
     pub users_base64: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub group_configs_base64: String,

@@ -22,8 +22,8 @@ use crate::cli::{
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::Args;
 use imprint_client::{Backups, v1};
-use imprint_node_state::{failure::Reason, retention::format::size, tiering};
-use imprint_proto::limits::DEFAULT_MAX_BATCH_BYTES;
+use imprint_node_state::{access::users::Users, failure::Reason, retention::format::size, tiering};
+use imprint_proto::{envelope, limits::DEFAULT_MAX_BATCH_BYTES};
 use serde_json::Value;
 
 /// More producer ids than the old cluster can have assigned after the backup, so that all its producers are fenced.
@@ -62,6 +62,9 @@ pub struct RestoreArgs {
     /// Leave out users, with their tokens, rights and quotas
     #[arg(long)]
     no_users: bool,
+    /// Accept a backup of a cluster with logins although this cluster requires none
+    #[arg(long)]
+    allow_open: bool,
     /// Bytes to send to the cluster per second, such as 50MiB; 0 is no limit
     #[arg(long, default_value = "0", value_name = "BYTES", value_parser = units::bytes)]
     max_rate: u64,
@@ -90,7 +93,7 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
         return output::document(context.format, &value, || format!("verified {text}\n"));
     }
 
-    adjust(&mut manifest, &args);
+    adjust(&mut manifest, &args)?;
     for name in &args.tiered {
         tier(&mut manifest, name)?;
     }
@@ -246,7 +249,12 @@ async fn choose(
     Err(CliError::Usage(problem))
 }
 
-fn adjust(manifest: &mut Manifest, args: &RestoreArgs) {
+fn adjust(manifest: &mut Manifest, args: &RestoreArgs) -> Result<(), CliError> {
+    let was_closed = match manifest.requires_logins {
+        Some(known) => known,
+        None => !users_of(manifest)?.by_name.is_empty(),
+    };
+    manifest.requires_logins = Some(was_closed && !args.allow_open);
     if args.no_users {
         manifest.users_base64.clear();
     }
@@ -257,6 +265,16 @@ fn adjust(manifest: &mut Manifest, args: &RestoreArgs) {
             topic.settings.remove("retention_bytes");
         }
     }
+    Ok(())
+}
+
+pub(super) fn users_of(manifest: &Manifest) -> Result<Users, CliError> {
+    let bytes = decode("users", &manifest.users_base64)?;
+    if bytes.is_empty() {
+        return Ok(Users::default());
+    }
+    envelope::decode_checked(bytes::Bytes::from(bytes))
+        .map_err(|error| CliError::Fault(format!("the backup's users are damaged: {error}")))
 }
 
 pub(super) fn to_wire(topic: &Topic) -> v1::BackupTopic {
@@ -293,6 +311,7 @@ fn dry_run(backup_id: &str, manifest: &Manifest) -> Result<v1::BeginRestoreReque
             .saturating_add(SKIPPED_PRODUCER_IDS),
         dry_run: true,
         packed: manifest.has_packed_batches(),
+        requires_logins: manifest.requires_logins == Some(true),
     })
 }
 

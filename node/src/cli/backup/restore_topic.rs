@@ -165,6 +165,7 @@ pub async fn run(
         topic: Some(to_wire(topic)),
         dry_run: true,
         original_name,
+        requires_logins: manifest.requires_logins == Some(true),
         ..Default::default()
     };
     let queues = QueueSettings::of(&manifest)?;

@@ -156,6 +156,9 @@ impl Backups<'_> {
             timestamp_us,
             topics,
             withheld,
+            requires_logins: Some(
+                self.node.access.is_required() || state.sections.cluster_settings.has_closed_node(),
+            ),
             users: state.sections.users.export(),
             group_configs: group_configs
                 .map(|all| envelope::encode_checked(&all))
@@ -222,6 +225,7 @@ impl Backups<'_> {
         request: v1::BeginRestoreRequest,
         context: &CallContext,
     ) -> Result<v1::BeginRestoreResponse, Failure> {
+        self.check_closed(request.requires_logins)?;
         let (dry_run, packed) = (request.dry_run, request.packed);
         let configs: Option<ChangeConfigs> = decode("group_configs", &request.group_configs)?;
         let begin = self.begin_command(request)?;
@@ -271,6 +275,15 @@ impl Backups<'_> {
         }
         let response = v1::BeginRestoreResponse::decode(reply).map_err(Failure::internal)?;
         Ok(v1::BeginRestoreResponse { packed, ..response })
+    }
+
+    fn check_closed(&self, requires_logins: bool) -> Result<(), Failure> {
+        match requires_logins && !self.node.access.is_required() {
+            true => Err(Subreason::ConfirmationRequired.failure(
+                "the backup is of a cluster with logins, but anyone could read its messages here: set auth.required, or pass --allow-open",
+            )),
+            false => Ok(()),
+        }
     }
 
     fn begin_command(&self, request: v1::BeginRestoreRequest) -> Result<BeginRestore, Failure> {

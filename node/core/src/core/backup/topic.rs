@@ -21,6 +21,7 @@ impl Backups<'_> {
         request: v1::BeginTopicRestoreRequest,
         context: &CallContext,
     ) -> Result<v1::BeginTopicRestoreResponse, Failure> {
+        self.check_closed(request.requires_logins)?;
         let topic = request.topic.unwrap_or_default();
         let mut given = topic.settings.into_iter().collect();
         let most = self.node.batch_sizes().ceiling.bytes;

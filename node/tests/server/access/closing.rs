@@ -155,6 +155,36 @@ async fn a_kept_password_works_beside_the_new_one_until_its_time_or_a_plain_chan
     let metadata = kafka_protocol::messages::MetadataRequest::default();
     assert!(!running.call(9, &metadata).await.brokers.is_empty());
 
+    let grant = v1::Acl {
+        user: "bob".into(),
+        right: v1::AclRight::Admin.into(),
+        resource: v1::AclResource::Cluster.into(),
+        ..Default::default()
+    };
+    secured.admin.access().grant(vec![grant]).await.unwrap();
+    let token = v1::CreateTokenRequest {
+        user: "bob".into(),
+        ..Default::default()
+    };
+    let own = v1::UpdateUserRequest {
+        name: "bob".into(),
+        password: Some(PASSWORD.into()),
+        ..Default::default()
+    };
+    let old = as_bob(&secured, PASSWORD);
+    for refusal in [
+        old.access().create_token(token.clone()).await.unwrap_err(),
+        old.access().update_user(own).await.unwrap_err(),
+    ] {
+        assert!(refusal.to_string().contains("an old password"), "{refusal}");
+    }
+    old.backups().checkpoint().await.unwrap();
+    as_bob(&secured, NEXT)
+        .access()
+        .create_token(token)
+        .await
+        .unwrap();
+
     rotate("a third password", 1).await.unwrap();
     eventually!("its time ends", works(NEXT).await == (false, false)).await;
     assert_eq!(works(PASSWORD).await, (true, true));

@@ -240,6 +240,9 @@ impl Access {
         if is_closed || principal.login.as_ref().is_some_and(has_secret) {
             self.check_login(principal, &users)?;
         }
+        if needs.iter().any(setup::is_over_cluster) {
+            self.check_not_superseded(principal)?;
+        }
         let Some(policy) = self.policy(principal, &users) else {
             return Ok(());
         };

@@ -3,7 +3,7 @@
 use super::Access;
 use crate::{
     access::{
-        Principal,
+        AuthMethod, Login, Principal,
         password::PasswordRecord,
         rate::FailedLogins,
         users::{UserRecord, Users},
@@ -92,6 +92,24 @@ impl Access {
         let old = state.old_passwords(user, self.clock.now_micros());
         let old = old.filter(|_| self.password_from_file(user).is_none());
         old.map(|(record, _)| record.clone()).collect()
+    }
+
+    /// An old password must not yield a credential or a right that outlives it.
+    pub(in crate::core) fn check_not_superseded(&self, client: &Principal) -> Result<(), Failure> {
+        let Some(Login {
+            user,
+            method: AuthMethod::Password { id },
+            ..
+        }) = &client.login
+        else {
+            return Ok(());
+        };
+        match self.passwords_of(user, &self.users()).any(|it| it.has_id(id)) {
+            true => Ok(()),
+            false => Err(Subreason::PermissionDenied.failure(format!(
+                "this is an old password of user {user:?}, which can neither change a password nor administer the cluster: log in with the new one"
+            ))),
+        }
     }
 
     /// The latest first.

@@ -49,15 +49,20 @@ impl Setup {
     }
 }
 
-/// Whoever has such a right can get any other, or the password verifiers.
-fn is_over_users((right, resource): &Need<'_>) -> bool {
+/// Whoever has such a right can get any other.
+pub(super) fn is_over_cluster(need: &Need<'_>) -> bool {
     matches!(
-        (right, resource),
+        need,
         (
             Right::Alter | Right::AlterConfigs,
-            Resource::Cluster | Resource::Users | Resource::Backup
+            Resource::Cluster | Resource::Users
         ) | (Right::Admin, _)
     )
+}
+
+/// Or the password verifiers.
+fn is_over_users(need: &Need<'_>) -> bool {
+    is_over_cluster(need) || matches!(need, (Right::Alter, Resource::Backup))
 }
 
 fn matches_pattern(pattern: &str, name: &str) -> bool {

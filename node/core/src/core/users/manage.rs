@@ -40,7 +40,7 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(5);
 /// Serves `imprint.v1.AccessService`.
 pub struct UserAdmin {
     pub(super) node: Arc<LocalNode>,
-    router: Arc<Router>,
+    pub(super) router: Arc<Router>,
     pub(super) control: Arc<Control>,
     entropy: Arc<dyn Entropy>,
 }
@@ -373,6 +373,9 @@ impl UserAdmin {
         context: &CallContext,
     ) -> Result<(), Failure> {
         self.node.check_not_stopping()?;
+        if let Some(client) = context.principal() {
+            self.node.access.check_not_superseded(client)?;
+        }
         self.control.mutate(mutation, context).await?;
         Box::pin(self.wait_applied_everywhere(context)).await;
         Ok(())

@@ -138,7 +138,7 @@ async fn no_change_locks_its_caller_out_and_a_password_file_gets_in_after_all_ar
         "you could not undo this",
     );
     for id in 1..=3 {
-        comes_to_say(&cluster, id, "topic list", "UNAUTHENTICATED").await;
+        says_at(&cluster, id, "topic list", 1, "UNAUTHENTICATED");
     }
 
     let (file, root) = login(&cluster, "root", "a-password-for-emergencies");
@@ -193,10 +193,11 @@ async fn a_node_that_missed_the_closing_admits_no_stranger_while_it_catches_up()
     says_at(&cluster, 3, "cluster wait-ready", 0, "");
     cluster.stop(3);
     let closing = format!("cluster config set auth.required=true {admin}");
-    let risk = "node 3 cannot be reached";
-    comes_to_say(&cluster, 1, &format!("{closing} --dry-run"), risk).await;
-    says_at(&cluster, 1, &closing, 2, risk);
-    ok(&cluster, &format!("{closing} --yes"));
+    for flag in ["", "--yes"] {
+        let line = format!("{closing} {flag}");
+        says_at(&cluster, 1, &line, 4, "node 3 has not confirmed");
+    }
+    says_at(&cluster, 2, "topic list", 1, "UNAUTHENTICATED");
     cluster.kill_all();
     cluster.start_node(3);
     let server = cluster.node(3).client.clone();

@@ -532,6 +532,8 @@ async fn the_defaults_of_all_brokers_are_the_clusters_settings_and_change_only_n
         code == 42 && message.contains("--entity-default"),
         "{message}"
     );
+    let (code, message) = alter(&mut wire, ALL_BROKERS, &[("auth.required", None)]).await;
+    assert!(code != 0 && message.contains("cluster config"), "{message}");
     let partly_wrong = [("num.partitions", Some("8")), ("num.io.threads", Some("x"))];
     assert_ne!(alter(&mut wire, ALL_BROKERS, &partly_wrong).await.0, 0);
     assert_eq!(

@@ -12,12 +12,18 @@ use crate::{
         cluster_settings::{ChangeSettings, ClusterSettings, Source, height},
         mutation::Mutation,
     },
-    failure::{Failure, Subreason},
+    core::forwarded,
+    failure::{Failure, Reason, Subreason},
     request::context::CallContext,
+    support::fan_out::join_all,
     version::CLUSTER_SETTINGS,
 };
 use imprint_proto::{ids::NodeId, v1};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
+use tokio::time::{sleep, timeout_at};
+
+const CLOSED_WITHIN: Duration = Duration::from_secs(5);
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
 /// One of the cluster's keys, by its own name or Kafka's.
 fn known(field: &str, name: &str) -> Result<&'static Key, Failure> {
@@ -124,8 +130,7 @@ impl UserAdmin {
         self.check_logins(&change, new, context)?;
         self.check_batch_limit(&change, new)?;
         self.check_replication(&change, &after)?;
-        let mut risks = self.risks(old, new);
-        risks.extend(self.left_open(old, new));
+        let risks = self.risks(old, new);
         let settings = self.described(new, |key| change.changes.contains_key(key.path), context);
         if !request.dry_run {
             if !risks.is_empty() && !request.accept_risks {
@@ -134,7 +139,11 @@ impl UserAdmin {
                     risks.join(", and ")
                 )));
             }
+            let closes = change.changes.get(keys::AUTH_REQUIRED.path) == Some(&Some("true".into()));
             self.change(change, context).await?;
+            if closes {
+                Box::pin(self.await_all_closed(context)).await?;
+            }
         }
         Ok(v1::ClusterConfig {
             settings,
@@ -205,18 +214,42 @@ impl UserAdmin {
         value.unwrap_or_default()
     }
 
-    /// A node that is cut off cannot learn that logins were turned on.
-    fn left_open(&self, old: &ClusterSettings, new: &ClusterSettings) -> Option<String> {
-        let path = keys::AUTH_REQUIRED.path;
-        let closes = self.value_of(old, path) != "true" && self.value_of(new, path) == "true";
-        let away = new.of_nodes(path).map(|(node, _)| node);
-        let away = away.filter(|node| closes && !self.node.is_alive(NodeId(*node)));
-        let away = Vec::from_iter(away.map(|node| node.to_string())).join(", ");
-        (!away.is_empty()).then(|| {
-            format!(
-                "node {away} cannot be reached, and lets anyone read its messages until it hears from the others"
-            )
-        })
+    /// A node that is cut off cannot learn that logins were turned on, so each must say that it has.
+    async fn await_all_closed(&self, context: &CallContext) -> Result<(), Failure> {
+        let context = CallContext::node(CLOSED_WITHIN.min(context.left() / 2));
+        let nodes = Vec::from_iter(self.node.controller().nodes.keys().copied());
+        let waits = nodes
+            .iter()
+            .map(|node| timeout_at(context.deadline, self.until_closed(*node, &context)));
+        let open = nodes.iter().zip(join_all(waits).await);
+        let open = open.filter_map(|(node, waited)| waited.err().map(|_| node.to_string()));
+        match Vec::from_iter(open).join(", ") {
+            open if open.is_empty() => Ok(()),
+            open => Err(Failure::new(
+                Reason::OutcomeUnknownDeadline,
+                format!(
+                    "auth.required is set, but node {open} has not confirmed it, and lets anyone read its messages until it hears from \
+                     the others. Reconnect or remove it, and run this again"
+                ),
+            )),
+        }
+    }
+
+    async fn until_closed(&self, node: NodeId, context: &CallContext) {
+        if node == self.node.node_id() {
+            return self.node.access.until_required().await;
+        }
+        let request = v1::DescribeNodeRequest::default();
+        let closes =
+            |it: &v1::NodeSetting| it.name == keys::AUTH_REQUIRED.path && it.value == "true";
+        loop {
+            let call = forwarded::describe_node(&request);
+            let described = self.router.query(node, call, context).await;
+            if described.is_ok_and(|node| node.settings.iter().any(closes)) {
+                return;
+            }
+            sleep(ASK_AGAIN_AFTER).await;
+        }
     }
 
     /// Refuses factors with which no topic could be created.

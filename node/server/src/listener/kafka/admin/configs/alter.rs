@@ -293,6 +293,11 @@ impl<'a> Alter<'a> {
             }
             Target::Broker(name) => {
                 broker::check_name(name)?;
+                if let Asked::Increment(configs) = asked {
+                    configs
+                        .iter()
+                        .try_for_each(|it| cluster::check_not_native(&it.name))?;
+                }
                 command.brokers =
                     checked(name, asked, configs::BROKER, broker::known, |_, _| Ok(()))?;
                 broker::check(core, &command.brokers)?;

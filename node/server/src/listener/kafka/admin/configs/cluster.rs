@@ -3,8 +3,12 @@
 use super::{Config, Source, Type};
 use crate::{
     config::keys::{self, Key, Kind},
-    controller::cluster_settings,
+    controller::{
+        cluster_settings,
+        configs::{BROKER, Definition},
+    },
     core::Core,
+    failure::Failure,
 };
 
 /// Kafka's name of each, with its key.
@@ -14,6 +18,17 @@ pub(super) fn all() -> impl Iterator<Item = (&'static str, &'static Key)> {
 
 pub(super) fn has(name: &str) -> bool {
     all().any(|(known, _)| known == name)
+}
+
+/// Kafka deletes an unknown config without an error, which would pass for a change of Imprint's setting of that name.
+pub(super) fn check_not_native(name: &str) -> Result<(), Failure> {
+    match keys::find(name).is_some() && Definition::find(BROKER, name).is_none() && !has(name) {
+        true => Err(Failure::invalid_verbatim(
+            "configs",
+            format!("{name} is no config of Kafka's: see `imprint cluster config`"),
+        )),
+        false => Ok(()),
+    }
 }
 
 fn in_kafka(name: &str, key: &Key, value: &str) -> (Type, String) {

@@ -80,6 +80,7 @@ async fn the_backup_right_takes_a_whole_backup_and_changes_nothing() {
         assert!(log.contains(action), "{action} is not in the audit log");
     }
 
+    drop(cluster);
     let open = start(1, &[]).await;
     for line in [
         "restore vault",

@@ -176,7 +176,7 @@ async fn a_backup_of_release_0_1_4_expires() {
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures");
     let (shell, cluster) = (Shell::new(), super::start(1, &[]).await);
     copy_dir(&fixtures.join("backup-v2-0.1.4"), &shell.path("vault"));
-    shell.run(&cluster, "restore vault --no-users");
+    shell.run(&cluster, "restore vault --allow-open --no-users");
     // The store is reserved for the cluster that wrote it.
     let status = shell.json(&cluster, "backup own");
     let claim = format!("imprint-cluster-{}", status["cluster_id"].as_str().unwrap());
@@ -208,7 +208,7 @@ async fn restore_fixture(path: &str) -> Cluster {
         &Path::new(env!("CARGO_MANIFEST_DIR")).join(path),
         &shell.path("vault"),
     );
-    shell.run(&cluster, "restore vault");
+    shell.run(&cluster, "restore vault --allow-open");
     cluster.kill_all();
     shell.run(
         &cluster,

@@ -286,12 +286,15 @@ async fn topics_of_formats_1_and_2_are_restored() {
     let (shell, mut cluster) = (Shell::new(), Cluster::start_kafka(&[]).await);
     copy_fixture(&shell, "backup-v1");
     copy_fixture(&shell, "backup-v2");
-    shell.run(&cluster, "restore backup-v1 --topic kept --offsets");
+    shell.run(
+        &cluster,
+        "restore backup-v1 --allow-open --topic kept --offsets",
+    );
     assert_eq!(
         shell.run(&cluster, "consume kept --group billing -e"),
         "c\nidempotent\n"
     );
-    shell.run(&cluster, "restore backup-v2 --topic packed");
+    shell.run(&cluster, "restore backup-v2 --allow-open --topic packed");
     packed::check(&cluster).await;
     transactions::write(&mut cluster).await;
     restored_topic::write(&cluster);
@@ -344,7 +347,7 @@ async fn logical_version_3_refuses_a_topic_restore_and_the_backup_right() {
     copy_fixture(&shell, "backup-v1");
     shell.expect(
         &cluster,
-        "restore backup-v1 --topic kept",
+        "restore backup-v1 --allow-open --topic kept",
         1,
         "topic-restore",
     );

@@ -89,7 +89,7 @@ async fn the_backup_right_takes_a_whole_backup_and_changes_nothing() {
     ] {
         shell.expect(&open, line, 1, "--allow-open");
     }
-    shell.run(&open, "restore vault --allow-open");
+    shell.run(&open, "restore vault --allow-open --no-users");
     assert_eq!(shell.run(&open, "consume t --group g -e"), "2\n");
 }
 

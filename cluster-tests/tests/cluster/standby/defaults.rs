@@ -68,10 +68,9 @@ async fn a_link_from_kafka_is_refused_while_schemas_here_may_share_ids_with_its_
     ok(&here, &format!("{create} --dry-run"));
     ok(&here, &register(&here, "own", "other"));
     says(&here, &create, 1, "would decode wrongly");
-    // As an import leaves it.
+    // As a failed import leaves it.
     ok(&here, "schema configure --mode readonly");
-    ok(&here, &format!("{create} --dry-run"));
-    ok(&here, "schema configure --mode readwrite");
+    says(&here, &create, 1, "would decode wrongly");
     ok(&here, &format!("{create} --follow none"));
     wait_state(&here, &["orders"], "mirroring").await;
 }

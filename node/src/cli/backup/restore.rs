@@ -114,6 +114,7 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
         .begin_restore(begin.clone())
         .await
         .map_err(|error| too_old(error.into()))?;
+    check_logins(&manifest, plan.checks_logins)?;
     QueueFeatures::of(&manifest)
         .check(context, "restore single topics with --topic")
         .await?;
@@ -266,6 +267,16 @@ fn adjust(manifest: &mut Manifest, args: &RestoreArgs) -> Result<(), CliError> {
         }
     }
     Ok(())
+}
+
+/// `is_checked`: the node has compared its logins with the backup's.
+pub(super) fn check_logins(manifest: &Manifest, is_checked: bool) -> Result<(), CliError> {
+    match manifest.requires_logins == Some(true) && !is_checked {
+        true => Err(CliError::Unusable(
+            "the backup is of a cluster with logins, and this one's release does not tell whether it requires them: upgrade it, or pass --allow-open".to_owned(),
+        )),
+        false => Ok(()),
+    }
 }
 
 pub(super) fn users_of(manifest: &Manifest) -> Result<Users, CliError> {

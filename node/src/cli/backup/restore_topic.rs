@@ -171,6 +171,7 @@ pub async fn run(
     let queues = QueueSettings::of(&manifest)?;
     request.group_configs = queues.encode();
     let plan = begin(&backups, request.clone()).await?;
+    super::restore::check_logins(&manifest, plan.checks_logins)?;
     QueueFeatures::with_position(&manifest)
         .check(context, "restore only the other groups")
         .await?;

@@ -15,7 +15,7 @@ enum Part {
 
 #[derive(Debug, Args)]
 pub struct FollowArgs {
-    /// All that a link from Imprint is to follow besides topics and offsets: schemas, users with their rights, queue settings [default for a new link: the schemas and queue settings that its topics need]
+    /// All that a link is to follow besides topics and offsets: schemas, users with their rights, queue settings. A link from Kafka takes only none [default for a new link: the schemas and queue settings that its topics need]
     #[arg(long, value_name = "PART,...", value_delimiter = ',')]
     follow: Vec<Part>,
     /// Further groups and transactional ids that followed rights and settings reach: names, or prefixes followed by *

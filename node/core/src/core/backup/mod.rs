@@ -274,11 +274,15 @@ impl Backups<'_> {
             }
         }
         let response = v1::BeginRestoreResponse::decode(reply).map_err(Failure::internal)?;
-        Ok(v1::BeginRestoreResponse { packed, ..response })
+        Ok(v1::BeginRestoreResponse {
+            packed,
+            checks_logins: true,
+            ..response
+        })
     }
 
     fn check_closed(&self, requires_logins: bool) -> Result<(), Failure> {
-        match requires_logins && !self.node.access.is_required() {
+        match requires_logins && !self.node.is_closed() {
             true => Err(Subreason::ConfirmationRequired.failure(
                 "the backup is of a cluster with logins, but anyone could read its messages here: set auth.required, or pass --allow-open",
             )),

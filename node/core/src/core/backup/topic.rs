@@ -57,7 +57,7 @@ impl Backups<'_> {
             .await?;
         let mut response =
             v1::BeginTopicRestoreResponse::decode(reply).map_err(Failure::internal)?;
-        response.takes_group_configs = true;
+        (response.takes_group_configs, response.checks_logins) = (true, true);
         response.omitted_settings.extend(omitted(&planned));
         if !request.dry_run {
             self.queues.carry(planned, context).await?;

@@ -156,6 +156,15 @@ impl LocalNode {
         all.value(key, self.node_id(), &own)
     }
 
+    /// Whether every node requires logins.
+    pub(in crate::core) fn is_closed(&self) -> bool {
+        let (all, key) = (self.cluster_settings(), keys::AUTH_REQUIRED.path);
+        let source = keys::find(key).map(|key| self.shared_value(&all, key).1);
+        let is_shared =
+            source != Some(Source::Node) || all.of_nodes(key).all(|(_, own)| own == "true");
+        self.access.is_required() && is_shared
+    }
+
     pub fn batch_sizes(&self) -> BatchSizes {
         self.batch_settings().sizes
     }

@@ -201,7 +201,7 @@ impl Mirrors {
             _ => self.read_source_file(&record.file).await?,
         };
         let config = config.map_err(|problem| Failure::invalid("source", problem))?;
-        if config.has_credentials() && !self.node.access.is_required() && !record.allow_open {
+        if config.has_credentials() && !self.node.is_closed() && !record.allow_open {
             return Err(refused(
                 "the source needs a login, but anyone could read its copy here: set auth.required, or pass --allow-open",
             ));

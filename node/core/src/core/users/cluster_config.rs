@@ -139,7 +139,9 @@ impl UserAdmin {
                     risks.join(", and ")
                 )));
             }
-            let closes = change.changes.get(keys::AUTH_REQUIRED.path) == Some(&Some("true".into()));
+            let logins = keys::AUTH_REQUIRED.path;
+            let closes =
+                change.changes.contains_key(logins) && self.value_of(new, logins) == "true";
             self.change(change, context).await?;
             if closes {
                 Box::pin(self.await_all_closed(context)).await?;
@@ -228,8 +230,8 @@ impl UserAdmin {
             open => Err(Failure::new(
                 Reason::OutcomeUnknownDeadline,
                 format!(
-                    "auth.required is set, but node {open} has not confirmed it, and lets anyone read its messages until it hears from \
-                     the others. Reconnect or remove it, and run this again"
+                    "node {open} has not confirmed that logins are required, and lets anyone read its messages until it hears from \
+                     the others, which are closed. Reconnect or remove it, and run this again"
                 ),
             )),
         }

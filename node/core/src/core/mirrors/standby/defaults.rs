@@ -150,20 +150,22 @@ impl Mirrors {
         (name, link): (&str, &LinkSpec),
         context: &CallContext,
     ) -> Result<Option<SetFollowing>, Failure> {
-        let is_due = self.control.is_or_becomes_active(LINK_DEFAULTS)
-            && !self
-                .node
-                .controller()
-                .sections
-                .mirrors
-                .links
-                .contains_key(name);
-        if !is_due {
+        if self
+            .node
+            .controller()
+            .sections
+            .mirrors
+            .links
+            .contains_key(name)
+        {
             return Ok(None);
         }
         let Some(client) = client.source.imprint() else {
             return self.check_no_own_schemas().await.map(|()| None);
         };
+        if !self.control.is_or_becomes_active(LINK_DEFAULTS) {
+            return Ok(None);
+        }
         Box::pin(self.control.need_feature(LINK_DEFAULTS, context)).await?;
         let found = self.compare_registries(client, link, &mut None).await?;
         let planned = found.default_for(&self.node.controller(), (name, link));
@@ -175,15 +177,13 @@ impl Mirrors {
         })
     }
 
-    /// Kafka does not tell which schema ids its records have. A registry that an import has made read-only has the source's.
+    /// Kafka does not tell which schema ids its records have.
     async fn check_no_own_schemas(&self) -> Result<(), Failure> {
-        let here = self.inventory().await?;
-        let is_imported = here.is_read_only() && self.node.controller().registry_link().is_none();
-        match here.versions.is_empty() || is_imported {
+        match self.inventory().await?.versions.is_empty() {
             true => Ok(()),
             false => Err(Subreason::ConfirmationRequired.failure(
-                "the registry here has schemas, and records of the source that have one of their ids would decode wrongly. Run \
-                 `imprint schema import` first, which fails if an id is taken. If the records have no schemas, or have these, pass --follow none",
+                "the registry here has schemas, and records of the source that have one of their ids would decode wrongly. Pass \
+                 --follow none if the records have no schemas, or once `imprint schema import` has succeeded: it fails if an id is taken",
             )),
         }
     }

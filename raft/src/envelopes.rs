@@ -420,6 +420,7 @@ fn producer_table() -> Bytes {
         markers_end: 0,
         aborts_end: 0,
         max_producers: 0,
+        doubted_below: 0,
     })
 }
 

@@ -182,6 +182,18 @@ impl ReplicaOwner {
         }
     }
 
+    /// Takes the replica out of the state log, and then has its directory moved away.
+    pub async fn set_aside(
+        self: &Arc<Self>,
+        move_files: impl FnOnce(&Io) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<()> {
+        let (group, owner) = (self.group, Arc::clone(self));
+        offloaded(&self.io, move || owner.wal().checkpoint_group(group)).await??;
+        self.record_synced(vec![Record::Dropped { group }]).await?;
+        let owner = Arc::clone(self);
+        offloaded(&self.io, move || move_files(&owner.io)).await?
+    }
+
     /// Deletes the replica: first its state, so that a partly deleted one never votes, then its directory. After a crash between
     /// the two, the next start quarantines the directory.
     pub async fn delete(self: &Arc<Self>, dir: PathBuf) -> io::Result<()> {

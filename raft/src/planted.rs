@@ -167,6 +167,20 @@ pub enum Bug {
     /// Suspect replicas elect the longest log among the voters that are up.
     #[doc(hidden)]
     SuspectsSkipAbsentVoter,
+    /// A gap leaves a transaction open whose marker it may have held.
+    GapLeavesTransactionOpen,
+    /// A gap gets no marker for a commit that was recorded.
+    GapOmitsCommit,
+    /// A gap gets an abort marker for a commit that was recorded.
+    GapAbortsRecordedCommit,
+    /// A gap gets no marker for a transaction in a history file, and a Kafka response goes on without it.
+    GapIgnoresHistory,
+    /// No fence follows a cut of the controller's log.
+    ControllerCutIsUnfenced,
+    /// None follows a cut of `@schemas`.
+    SchemasCutIsUnfenced,
+    /// None follows a cut of another internal topic.
+    CoordinatorCutIsUnfenced,
 }
 
 #[cfg(debug_assertions)]

@@ -170,7 +170,11 @@ async fn check_version_6(dir: &Path) {
     drop(cluster);
 
     let cluster = start_one_node(None).await;
-    cluster.imprint_ok(&["restore", dir.join("backup").to_str().unwrap()]);
+    cluster.imprint_ok(&[
+        "restore",
+        "--allow-open",
+        dir.join("backup").to_str().unwrap(),
+    ]);
     kafka_parity::check_offsets(&cluster).await;
     delays::check(&cluster).await;
 }

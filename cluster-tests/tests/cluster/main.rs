@@ -15,6 +15,7 @@ mod disk_faults;
 mod disk_full;
 mod erasure;
 mod fixtures;
+mod give_up;
 mod golden;
 mod group_members;
 mod groups;

@@ -1,6 +1,7 @@
 //! Today's binary beside the releases, which `scripts/released-binary.sh` builds from git history.
 
 mod forwarded;
+mod gaps;
 mod indexes;
 mod offline;
 mod settings;

@@ -2,6 +2,8 @@
 //!
 //! Compaction runs on both sides, at different times. So a record that only one side has is no difference if the other side compacts,
 //! and the record is a tombstone or precedes another of its key on its own side. Until that is found, its key is *pending*.
+//!
+//! A mirror keeps the records that its source has given up since, or aborted for lack of their marker.
 
 use crate::{
     config::SourceKind,
@@ -37,6 +39,12 @@ pub struct Page {
     items: VecDeque<RecordDigest>,
     /// The offsets of markers and aborted batches.
     hidden: Vec<Range<u64>>,
+    /// The offsets of stand-ins.
+    given_up: Vec<Range<u64>>,
+    /// The offsets of the transactions that stand-ins abort. Compaction may have removed their records.
+    revoked: Vec<Range<u64>>,
+    /// By offset, the digests of an Imprint source's aborted records.
+    aborted: BTreeMap<u64, u64>,
     pub next: u64,
 }
 
@@ -76,8 +84,20 @@ impl Page {
                 entry => entry?,
             };
             let unreadable = |error: PackedError| Fault::new(entry.offsets.start, error);
+            page.given_up
+                .extend(entry.is_stand_in.then(|| entry.offsets.clone()));
+            page.revoked
+                .extend(entry.aborts_from.map(|first| first..entry.offsets.start));
             match entry.content {
-                Content::Aborted | Content::Marker => page.hidden.push(entry.offsets.clone()),
+                Content::Aborted(None) | Content::Marker => page.hidden.push(entry.offsets.clone()),
+                Content::Aborted(Some(batch)) => {
+                    page.hidden.push(entry.offsets.clone());
+                    for_each_digest(&batch, |offset, digest| {
+                        _ = page.aborted.insert(offset, digest)
+                    })
+                    .map_err(unreadable)?;
+                    inflated_bytes += inflated_len(&batch);
+                }
                 Content::Kafka(batch) => inflated_bytes += page.add_kafka(&batch, limits)?,
                 Content::Stored(batch) if kind == SourceKind::Imprint => {
                     page.add_stored(&batch).map_err(unreadable)?;
@@ -93,7 +113,9 @@ impl Page {
                 }
             }
             page.next = entry.offsets.end;
-            if inflated_bytes >= MAX_INFLATED_PER_REPLY || page.items.len() >= MAX_PAGE_RECORDS {
+            if inflated_bytes >= MAX_INFLATED_PER_REPLY
+                || page.items.len() + page.aborted.len() >= MAX_PAGE_RECORDS
+            {
                 break;
             }
         }
@@ -127,11 +149,21 @@ impl Page {
     }
 
     fn hides(&self, offset: u64) -> bool {
-        let after = self.hidden.partition_point(|range| range.end <= offset);
-        self.hidden
-            .get(after)
-            .is_some_and(|range| range.contains(&offset))
+        contains(&self.hidden, offset)
     }
+
+    /// Whether a give-up has taken this record from the readers of this side.
+    fn has_lost(&self, record: RecordDigest) -> bool {
+        contains(&self.given_up, record.offset)
+            || self.aborted.get(&record.offset) == Some(&record.digest)
+    }
+}
+
+fn contains(ranges: &[Range<u64>], offset: u64) -> bool {
+    let after = ranges.partition_point(|range| range.end <= offset);
+    ranges
+        .get(after)
+        .is_some_and(|range| range.contains(&offset))
 }
 
 /// Encodes a stored batch as a Fetch response would.
@@ -150,6 +182,8 @@ fn as_fetched(batch: &StampedBatch) -> Result<Vec<u8>, PackedError> {
 pub struct Rules {
     pub source_compacts: bool,
     pub mirror_compacts: bool,
+    /// Only the history is compared, so it does not matter what the mirror has given up.
+    pub excuses_mirror: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -173,6 +207,7 @@ pub struct Comparison {
     /// Earlier passes have counted the records below this offset.
     counted: u64,
     equal: u64,
+    has_kept: bool,
     /// For each side, by key, the offset of a record that the other lacks.
     pending: [BTreeMap<u64, u64>; 2],
     /// The offset of the first record whose key did not fit in `pending`.
@@ -186,6 +221,7 @@ impl Comparison {
             next: from,
             counted: from,
             equal: 0,
+            has_kept: false,
             pending: Default::default(),
             overflow: None,
         }
@@ -199,6 +235,11 @@ impl Comparison {
     /// The number of records found equal on both sides.
     pub fn equal(&self) -> u64 {
         self.equal
+    }
+
+    /// Whether one side has a record that the other has given up.
+    pub fn has_kept(&self) -> bool {
+        self.has_kept
     }
 
     /// The first pending record, which is a difference unless a later one of its key turns up.
@@ -261,12 +302,20 @@ impl Comparison {
                 .min()
                 .filter(|offset| *offset < until)
             else {
+                source
+                    .revoked
+                    .extract_if(.., |it| it.end < until)
+                    .for_each(|offsets| self.note_revoked(&offsets));
                 (self.next, self.counted) = (until, self.counted.max(until));
                 return Ok(());
             };
             let take = |page: &mut Page| page.items.pop_front_if(|item| item.offset == offset);
             match (take(source), take(mirror)) {
                 _ if offset < self.next => {}
+                (None, Some(kept)) if source.has_lost(kept) => self.note_kept(kept),
+                (Some(kept), None) if self.rules.excuses_mirror && mirror.has_lost(kept) => {
+                    self.note_kept(kept)
+                }
                 (Some(theirs), Some(ours)) if theirs.digest == ours.digest => {
                     self.equal += u64::from(offset >= self.counted);
                     self.supersede(SOURCE, theirs);
@@ -292,6 +341,22 @@ impl Comparison {
         }
     }
 
+    fn note_kept(&mut self, item: RecordDigest) {
+        self.has_kept = true;
+        self.supersede(SOURCE, item);
+        self.supersede(MIRROR, item);
+    }
+
+    fn note_revoked(&mut self, offsets: &Range<u64>) {
+        let [source, mirror] = &mut self.pending;
+        for (key, kept) in mirror.extract_if(.., |_, offset| offsets.contains(offset)) {
+            self.has_kept = true;
+            if source.get(&key).is_some_and(|older| *older < kept) {
+                source.remove(&key);
+            }
+        }
+    }
+
     fn supersede(&mut self, side: usize, item: RecordDigest) -> bool {
         item.key
             .is_some_and(|key| self.pending[side].remove(&key).is_some())
@@ -304,10 +369,13 @@ impl Comparison {
         may_be_compacted: bool,
     ) -> Result<(), Difference> {
         self.supersede(side, item);
+        // The mirror has removed a record for a tombstone that the source may have revoked.
+        let has_removed = |key| side == MIRROR && self.pending[SOURCE].contains_key(&key);
+        let may_have_expired = item.is_tombstone && !item.key.is_some_and(has_removed);
         match item.key {
             // Kafka's cleaner drops records without a key.
             None if may_be_compacted && side == MIRROR => {}
-            Some(_) if may_be_compacted && (item.is_tombstone || self.overflow.is_some()) => {}
+            Some(_) if may_be_compacted && (may_have_expired || self.overflow.is_some()) => {}
             Some(_) if may_be_compacted && self.pending[side].len() >= MAX_PENDING_KEYS => {
                 self.overflow = Some(item.offset)
             }
@@ -330,14 +398,18 @@ mod tests {
     const BOTH: Rules = Rules {
         source_compacts: true,
         mirror_compacts: true,
+        excuses_mirror: false,
     };
 
-    /// One character per offset: a letter is a key, a capital its tombstone, `.` a gap and `#` a marker.
+    /// One character per offset: a letter is a key, a capital its tombstone, `.` a gap, `_` a stand-in, `!` one that aborts the
+    /// offset before it, and `#` a marker.
     fn page(log: &str, from: u64) -> Page {
         let mut page = Page::until(log.len() as u64);
         for (offset, byte) in (0..).zip(log.bytes()).skip(from as usize) {
             match byte {
                 b'.' => {}
+                b'_' => page.given_up.push(offset..offset + 1),
+                b'!' => page.revoked.push(offset - 1..offset),
                 b'#' => page.hidden.push(offset..offset + 1),
                 _ => page.items.push_back(RecordDigest {
                     offset,
@@ -374,6 +446,8 @@ mod tests {
             ("abc", "axc", Err(1)),
             ("aaa", "a.a", Err(1)),
             (".a", "aa", Err(0)),
+            ("a_c", "abc", Ok(2)),
+            ("abc", "a_c", Err(1)),
         ] {
             assert_eq!(
                 compare(source, mirror, Rules::default()),
@@ -389,6 +463,10 @@ mod tests {
             ("..ab", "abab", Ok(2)),
             ("a.ab", ".bab", Ok(2)),
             ("..b", "aAb", Ok(1)),
+            ("a_b", ".ab", Ok(1)),
+            ("a.!b", ".a.b", Ok(1)),
+            ("a.!b", ".A.b", Ok(1)),
+            ("..!b", "ab.b", Err(0)),
             // The mirror has missed the tombstone.
             ("..b", "a.b", Err(0)),
             (".Ab", "a.b", Err(0)),

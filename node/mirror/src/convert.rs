@@ -70,6 +70,7 @@ impl Writer {
             offsets,
             time_us,
             content,
+            ..
         }: Entry,
     ) -> Result<(), Fault> {
         let (first, span) = (offsets.start.max(self.read), offsets.end - offsets.start);
@@ -81,7 +82,7 @@ impl Writer {
         }
         self.time_us = time_us;
         let records = match content {
-            Content::Aborted => span,
+            Content::Aborted(_) => span,
             Content::Marker => {
                 self.fill_gap(offsets.end - 1);
                 self.push(vec![self.marker()]);

@@ -84,10 +84,15 @@ pub(crate) struct Entry {
     /// The server time at an Imprint source, or else 0.
     pub time_us: u64,
     pub content: Content,
+    /// An operator has given up the batches that were here.
+    pub is_stand_in: bool,
+    /// If it is the stand-in for an abort marker, the first offset of its transaction.
+    pub aborts_from: Option<u64>,
 }
 
 pub(crate) enum Content {
-    Aborted,
+    /// With its batch, if it is from Imprint.
+    Aborted(Option<StampedBatch>),
     Marker,
     Kafka(FetchedBatch),
     Stored(StampedBatch),
@@ -126,7 +131,7 @@ impl Fetched {
     pub fn is_committed(&self, offset: u64, limits: FetchedLimits) -> Option<bool> {
         let entry = self.entries(offset, limits).next()?.ok()?;
         let has_records = match entry.content {
-            Content::Aborted | Content::Marker => false,
+            Content::Aborted(_) | Content::Marker => false,
             Content::Kafka(batch) => batch.record_count() > 0,
             Content::Stored(batch) => batch.record_count() > 0,
         };
@@ -191,13 +196,15 @@ fn kafka_entries(
                 Content::Marker
             }
             (true, _) => Content::Marker,
-            (false, Some(_)) => Content::Aborted,
+            (false, Some(_)) => Content::Aborted(None),
             (false, None) => Content::Kafka(batch),
         };
         Ok(Entry {
             offsets,
             time_us: 0,
             content,
+            is_stand_in: false,
+            aborts_from: None,
         })
     };
     Box::new(
@@ -232,10 +239,15 @@ fn stored_entries(
         Ok(Entry {
             offsets: batch.base_offset()..batch.next_offset(),
             time_us: batch.base_timestamp(),
+            is_stand_in: batch.is_stand_in(),
+            aborts_from: batch
+                .marker()
+                .filter(|it| !it.committed && batch.is_stand_in())
+                .map(|it| it.first_offset),
             content: match batch.marker() {
                 Some(_) => Content::Marker,
                 None if filter.shows(&batch) => Content::Stored(batch),
-                None => Content::Aborted,
+                None => Content::Aborted(Some(batch)),
             },
         })
     }))

@@ -13,8 +13,9 @@ use imprint_proto::envelope::{Decoder, Kind, Shape};
 /// another shape rather than another bound, since a peer's frame may be as long as frames get.
 pub const ALLOWED_PER_BYTE: usize = 16;
 
-/// Bytes that a decoder may hold whatever its input: a map of one entry takes room for eleven.
-pub const ALLOWED_AT_ALL: usize = 4096;
+/// Bytes that a decoder may hold whatever its input: a map of one entry takes room for eleven, and the controller's empty
+/// sections take about 4 KiB.
+pub const ALLOWED_AT_ALL: usize = 5120;
 
 /// Reads an input as a type: what is read is a value like any other.
 pub fn kind(kind: &Kind, input: &[u8]) {

@@ -37,6 +37,7 @@ mod pieces;
 mod prefix;
 pub(crate) mod producer;
 mod stamp;
+mod stand_in;
 pub mod user_headers;
 
 pub use admit::{AdmissionError, AdmittedBatch, StampError};
@@ -53,6 +54,7 @@ pub use producer::{
     sequence_distance,
 };
 pub use stamp::{BatchError, SplitBatches, StampedBatch, peek_length, split_batches};
+pub use stand_in::{DOUBT_ORIGIN_US, STAND_IN_ORIGIN_US};
 pub use user_headers::{HeaderKind, HeaderValue, HeadersError, UserHeader, UserHeaderView};
 
 /// Bytes of the batch header.

@@ -559,6 +559,14 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
                 EntryPayload::Normal(AppRecord::Void(payload)) if HistoryEntry::is_in(payload) => {
                     Box::pin(self.apply_history(entry.log_id(), payload.clone())).await?
                 }
+                EntryPayload::Normal(AppRecord::Stamped(batch))
+                    if self.0.has_state_machine && batch.is_stand_in() =>
+                {
+                    let offset = batch.base_offset();
+                    return Err(io::Error::other(format!(
+                        "offset {offset} was given up, and this replica has no snapshot beyond it: replace its volume"
+                    )));
+                }
                 _ if self.0.has_state_machine => {
                     let _not_encoding = self.0.encoding.lock().await;
                     self.apply_entry(&entry)

@@ -62,7 +62,7 @@ pub use machine::{Machine, NoMachine};
 pub use membership::change::{Goal, ReconfigureError, Reconfigured};
 pub use membership::survivor::Survivor;
 pub use membership::volume_replacement::RenewError;
-pub use repair::{DownGroup, RepairCounts};
+pub use repair::{DownGroup, RepairCounts, cut::FENCE_COMMAND_ID};
 pub use runtime::seed_this_thread;
 pub use settings::GroupsConfig;
 #[doc(hidden)]

@@ -29,6 +29,7 @@ use super::types::{
 use crate::disk::{Disk, parent, read_file, read_if_there, replace_file};
 use crate::identity::ClusterMark;
 use crate::journal::history::{Catalog, ManifestError};
+use crate::journal::quarantine::{self, QuarantineReason};
 use crate::journal::{Cut, LogPos, RollSettings, StartCut, producers};
 use crate::quarantine::Quarantine;
 
@@ -289,8 +290,45 @@ pub(crate) fn producer_tables(disk: &dyn Disk, dir: &Path, owner: SnapshotOwner)
     tables.filter(|table| !table.is_empty()).collect()
 }
 
+/// Removes the saved producer tables, which no longer fit the log. A start rebuilds the table. Blocks.
+pub(crate) fn forget_producers(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    crate::disk::remove_if_there(disk, &dir.join(producers::FILE_NAME))?;
+    strip_producer_tables(disk, dir)?;
+    disk.sync_dir(dir)
+}
+
+/// Does that if a repair has asked for it.
+pub(crate) fn forget_outdated_producers(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    let mark = dir.join(producers::OUTDATED_FILE);
+    // Recovery reports a directory that can't be read.
+    if disk.exists(&mark).unwrap_or(false) {
+        forget_producers(disk, dir)?;
+        disk.remove_file(&mark)?;
+        disk.sync_dir(dir)?;
+    }
+    Ok(())
+}
+
+/// Quarantines the snapshots that have the effect of entries from `offset` on. Blocks.
+pub(crate) fn set_aside_snapshots_beyond(
+    disk: &dyn Disk,
+    dir: &Path,
+    group: u64,
+    offset: u64,
+) -> io::Result<()> {
+    for path in [NEWEST_FILE_NAME, PREVIOUS_FILE_NAME].map(|name| dir.join(name)) {
+        let snapshot = read_if_there(disk, &path)?
+            .map(|bytes| DecodedSnapshot::from_file(bytes, SnapshotOwner::ANY));
+        if snapshot.is_some_and(|it| it.is_ok_and(|it| it.next_offset > offset)) {
+            quarantine::Quarantine::of(disk, dir, group)?
+                .move_file(QuarantineReason::AbandonedByOperator, &path)?;
+        }
+    }
+    Ok(())
+}
+
 /// Rewrites a replica's valid snapshot files without their producer tables. Blocks.
-pub(crate) fn strip_producer_tables(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+fn strip_producer_tables(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     for name in [NEWEST_FILE_NAME, PREVIOUS_FILE_NAME] {
         let path = dir.join(name);
         let Some(bytes) = read_if_there(disk, &path)? else {

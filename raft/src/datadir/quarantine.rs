@@ -31,11 +31,12 @@ const LOST: &str = "-cut-by-leader-";
 const TORN_TAIL: &str = "-torn-tail-";
 const IN_DOUBT: &str = "-in-doubt-";
 /// An entry with one of these in its name never expires.
-const KEPT: [&str; 6] = [
+const KEPT: [&str; 7] = [
     LOST,
     IN_DOUBT,
     "-given-up-",
     "-unknown-to-state-log",
+    "-unknown-to-controller",
     "-of-earlier-replica",
     "-unknown-groups",
 ];

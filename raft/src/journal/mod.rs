@@ -86,6 +86,7 @@ pub use time_index::TimeStep;
 pub use transactions::AbortedRange;
 pub use turn::{Row, Turn};
 pub(crate) use unknown_groups::set_aside_leftovers;
+pub(crate) use unknown_groups::set_aside_orphan;
 pub use unknown_groups::{group_dir, set_aside_unknown_groups};
 pub use void::VoidOutcome;
 

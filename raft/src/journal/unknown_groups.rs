@@ -74,3 +74,15 @@ pub(crate) fn set_aside_leftovers(owner: &ReplicaOwner, data: &Path) -> io::Resu
     );
     Ok(())
 }
+
+/// Moves the directory of a replica that the controller has lost to `quarantine/`. Blocks.
+pub(crate) fn set_aside_orphan(io: &Io, data: &Path, group: u64) -> io::Result<()> {
+    let (disk, dir) = (io.disk.as_ref(), group_dir(data, group));
+    if disk.exists(&dir)? {
+        let quarantine = Quarantine::new(disk, data, io.clock.now_micros());
+        let aside =
+            quarantine.set_aside(&dir, &format!("group-{group:020}-unknown-to-controller"))?;
+        tracing::warn!(group, to = %aside.display(), "the controller has lost this replica: it was moved to quarantine");
+    }
+    Ok(())
+}

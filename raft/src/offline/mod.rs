@@ -20,7 +20,7 @@ pub mod statelog;
 pub use fields::{Field, Fields};
 pub use kind::{FileKind, recognise};
 #[doc(hidden)]
-pub use replica::replay;
+pub use replica::{replay, replay_committed};
 
 /// Reads one segment file with the journal's scanner.
 pub mod segment {

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 
+use super::check::kept_state;
 use super::segment::{Piece, SegmentReader};
 use crate::consensus::Machine;
 use crate::consensus::snapshot::{
@@ -10,6 +11,8 @@ use crate::consensus::snapshot::{
 };
 use crate::consensus::types::decode_membership;
 use crate::disk::{ClusterMark, Disk, OpenMode, read_file};
+use crate::journal::LogPos;
+use crate::journal::position_resolver::PositionResolver;
 use crate::journal::{SegmentName, group_dir};
 use crate::statelog::{ControlKind, GroupState};
 
@@ -50,6 +53,39 @@ pub fn replay(
     group: u64,
     machine: &mut dyn Machine,
 ) -> io::Result<()> {
+    replay_while(disk, data, group, machine, &mut |_, _| true).map(drop)
+}
+
+/// As [`replay`], but only what is known to be committed. Returns whether that is all that the Raft group has committed.
+pub fn replay_committed(
+    disk: &dyn Disk,
+    data: &Path,
+    group: u64,
+    machine: &mut dyn Machine,
+) -> io::Result<bool> {
+    let state = kept_state(disk, data)?.and_then(|mut all| all.groups.remove(&group));
+    let state = state.ok_or(io::ErrorKind::NotFound)?;
+    let (is_alone, mut last) = (is_only_replica(&state), None::<(SegmentName, LogPos)>);
+    let mut is_committed = |name: SegmentName, offset| {
+        let index = last
+            .filter(|(of, _)| *of == name)
+            .map_or(name.first_index, |(_, pos)| pos.index + 1);
+        let pos = PositionResolver::new(&state, &[name], u64::MAX).position_of(index, offset);
+        last = pos.ok().map(|pos| (name, pos));
+        is_alone || last.is_some_and(|(_, pos)| Some(pos) <= state.marks.committed)
+    };
+    let end = replay_while(disk, data, group, machine, &mut is_committed)?;
+    Ok(is_alone && end >= state.must_have())
+}
+
+/// `is_wanted` gets each batch's segment and offset. Returns the offset after the last batch that was applied.
+fn replay_while(
+    disk: &dyn Disk,
+    data: &Path,
+    group: u64,
+    machine: &mut dyn Machine,
+    is_wanted: &mut dyn FnMut(SegmentName, u64) -> bool,
+) -> io::Result<u64> {
     let (dir, mut next) = (group_dir(data, group), 0);
     if let Some(snapshot) = snapshot(disk, &dir, group) {
         let restored = machine.restore(snapshot.machine_state);
@@ -61,6 +97,7 @@ pub fn replay(
         let mut reader = SegmentReader::new(&*file, Some(name), Some(group))?;
         while let Some(piece) = reader.next_piece()? {
             if let Piece::Batch { batch, .. } = piece
+                && is_wanted(name, batch.base_offset())
                 && batch.base_offset() == next
             {
                 machine.apply(&batch);
@@ -68,5 +105,5 @@ pub fn replay(
             }
         }
     }
-    Ok(())
+    Ok(next)
 }

@@ -37,6 +37,11 @@ impl NodeState {
             } => {
                 let state = self.group(*group);
                 state.controls.split_off(from_index);
+                // Other entries may take these indexes.
+                state
+                    .marks
+                    .committed
+                    .take_if(|pos| pos.index >= *from_index);
                 state.cut = Some(*cut);
                 state.purged = purged.or(state.purged);
                 state.empty_end = cut.offset;

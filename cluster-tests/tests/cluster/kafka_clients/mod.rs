@@ -12,6 +12,7 @@ mod epochs;
 mod failover;
 pub mod five_nodes;
 mod flink;
+mod gaps;
 mod iceberg;
 mod idempotence;
 mod json_copy;

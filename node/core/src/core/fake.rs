@@ -82,7 +82,7 @@ impl Replicas for FakeNode {
         Ok(())
     }
 
-    async fn remove(&self, group: GroupId) -> Result<(), ReplicaError> {
+    async fn remove(&self, group: GroupId, _keep: bool) -> Result<(), ReplicaError> {
         self.open.lock().remove(&group.0);
         Ok(())
     }

@@ -4,21 +4,27 @@
 //! * A consumer group whose committed offset is after its partition's end skips the messages in between.
 //!
 //! Both follow when logs go back to different times. Each node checks the partitions that it leads and the consumer groups
-//! that it coordinates.
+//! that it coordinates. It aborts the transactions that an operator's give-up has left like that.
 
 use super::{
-    Core, LocalNode, Router,
+    Core, Hosted, LocalNode, Router,
     routing::lookup::{Found, all_partitions, partitions_of},
-    verifier::{Verifier, VerifyTransaction, has_ended},
+    transactions::Transactions,
+    verifier::{VerifyTransaction, has_ended},
 };
 use crate::{
     backend::Replica, consumer_groups::Shards, controller::GROUPS_TOPIC,
     core::routing::query::ask_each, forward::calls::Op, request::context::CallContext,
     transactions::ProducerEpoch,
 };
-use imprint_proto::{batch::StampedBatch, ids::GroupId};
-use imprint_raft::timers;
-use std::{collections::BTreeMap, ops::Bound, sync::Arc, time::Duration};
+use imprint_proto::ids::GroupId;
+use imprint_raft::{journal::ProducerState, timers};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+    sync::Arc,
+    time::Duration,
+};
 use tokio::time::Instant;
 
 /// The pause after a round is this many times its duration, within the bounds.
@@ -38,8 +44,8 @@ const MAX_REPORTED: usize = 20;
 #[derive(Clone, Copy)]
 struct Held {
     stable: u64,
-    /// The producer of the transaction that begins at `stable`, once its batch has been read.
-    producer: Option<ProducerEpoch>,
+    /// The producer of the transaction that begins at `stable`, once that has stayed for a round.
+    producer: Option<ProducerState>,
     /// For how many rounds its coordinator has denied that it is open.
     denials: u32,
 }
@@ -52,14 +58,15 @@ pub(crate) async fn watch(core: Arc<Core>) {
     let detector = Detector {
         node: &core.node,
         router: &core.router,
-        verifier: &core.transactions.verifier,
+        transactions: &core.transactions,
         shards: &core.parts.shards,
     };
-    let (mut held, mut pause) = (BTreeMap::new(), MIN_PAUSE);
+    let (mut held, mut pending, mut pause) = (BTreeMap::new(), BTreeSet::new(), MIN_PAUSE);
     loop {
         timers::pause(pause).await;
         let began = Instant::now();
         let mut found = Box::pin(detector.stuck_transactions(&mut held)).await;
+        Box::pin(detector.end_orphaned_offsets(&mut pending)).await;
         found.extend(Box::pin(detector.groups_beyond_the_end()).await);
         *core.operations.stalls.lock() = found;
         pause = (began.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
@@ -76,7 +83,7 @@ fn context() -> CallContext {
 struct Detector<'a> {
     node: &'a LocalNode,
     router: &'a Router,
-    verifier: &'a Verifier,
+    transactions: &'a Transactions,
     shards: &'a Shards,
 }
 
@@ -125,28 +132,53 @@ impl Detector<'_> {
             return Some((found, new));
         };
         if held.producer.is_none() {
-            let read = self
-                .node
-                .unless_hanging(found.group(), replica.read(stable, commit, 1));
-            let read = read.await?.ok()?;
-            let batch = StampedBatch::verify(read.pieces.concat().into(), partition_id).ok()?;
-            held.producer = batch.producer().map(|stamp| ProducerEpoch {
-                id: stamp.producer_id,
-                epoch: stamp.epoch,
-            });
+            let mut states = replica.producer_states().into_iter();
+            held.producer = states.find(|state| state.transaction_start == Some(stable));
         }
+        let open = held.producer?;
         let query = VerifyTransaction {
-            producer: held.producer?,
+            producer: ProducerEpoch {
+                id: open.producer_id,
+                epoch: open.epoch,
+            },
             partition_id,
             marker_number: None,
             others: Vec::new(),
         };
-        let answer = self.verifier.verify(&query, &context()).await;
+        let answer = self.transactions.verifier.verify(&query, &context()).await;
         held.denials = match answer.is_err_and(|failure| has_ended(&failure)) {
             true => held.denials.saturating_add(1),
             false => 0,
         };
-        Some((found, held))
+        let hosted = Hosted { found, replica };
+        if open.is_in_doubt || held.denials > 0 {
+            Box::pin(self.transactions.end_orphans(&hosted, context)).await;
+        }
+        Some((hosted.found, held))
+    }
+
+    /// `before` has the transactions whose offsets were pending in the last round.
+    async fn end_orphaned_offsets(&self, before: &mut BTreeSet<(GroupId, (u64, u64))>) {
+        let mut pending = BTreeSet::new();
+        for place in partitions_of(&self.node.controller(), GROUPS_TOPIC) {
+            let log = place.group();
+            if self.node.led_replica(log).is_some() {
+                self.shards.of(log).read(|state| {
+                    pending.extend(state.pending.commits.keys().map(|it| (log, *it)))
+                });
+            }
+        }
+        let ends = Vec::from_iter(
+            pending
+                .intersection(before)
+                .map(async |(log, transaction)| {
+                    self.transactions
+                        .end_orphaned_offsets(*log, *transaction, &context())
+                        .await;
+                }),
+        );
+        let _: Vec<()> = ask_each(ends).await;
+        *before = pending;
     }
 
     async fn groups_beyond_the_end(&self) -> Vec<String> {

@@ -35,6 +35,9 @@ use imprint_proto::{batch::AdmittedBatch, envelope};
 use imprint_raft::planted::Bug;
 use std::sync::Arc;
 
+/// Marks a refusal: the coordinator has lost the producer in a cut of its log, or of the controller's.
+pub(super) const CUT_FACT: &str = "cut";
+
 envelope! {
     /// Is this partition in the producer's open transaction? Or, for a marker: is that transaction still incomplete?
     #[derive(Debug, Clone, PartialEq)]
@@ -142,7 +145,9 @@ impl Verifier {
     ) -> Result<Verified, Failure> {
         match Box::pin(self.ask(query, &questions(context))).await {
             Ok(reply) => Ok(reply),
-            Err(failure) if failure.reason == Reason::TopicNotFound => Err(query.refusal()),
+            Err(failure) if failure.reason == Reason::TopicNotFound => {
+                Err(self.mark_if_cut(query.refusal(), query, &TransactionsState::default()))
+            }
             Err(failure) if failure.is_safe_to_retry() => Err(coordinator_unavailable(&failure)),
             Err(failure) => Err(failure),
         }
@@ -179,7 +184,24 @@ impl Verifier {
             let id = id.ok_or_else(|| query.refusal())?;
             self.authorize(&id, context).await?;
         }
-        shard.read(|state| query.answer(state))
+        shard.read(|state| {
+            query
+                .answer(state)
+                .map_err(|refusal| self.mark_if_cut(refusal, query, state))
+        })
+    }
+
+    fn mark_if_cut(
+        &self,
+        refusal: Failure,
+        query: &VerifyTransaction,
+        state: &TransactionsState,
+    ) -> Failure {
+        let was_cut = state.record().was_cut || self.node.controller().sections.lost_ids.was_cut();
+        match was_cut && state.has_lost(query.producer.id) {
+            true => refusal.with_fact(CUT_FACT, true),
+            false => refusal,
+        }
     }
 
     /// Refuses a caller who may not write to the transactional id.

@@ -3,10 +3,14 @@
 //! The identity gets the new cluster id first and the formation record last. A node refuses to start while they differ,
 //! so an interrupted recovery never meets the former members, and can be repeated.
 
+mod decisions;
+mod fence;
+mod give_up;
 mod groups;
 mod outcome;
 mod transactions;
 
+pub use give_up::{Effect, GiveUp};
 pub use outcome::Outcome;
 pub use transactions::Orphan;
 pub(crate) use transactions::Settlement;
@@ -32,7 +36,7 @@ use imprint_raft::{
         restored,
         version_mark::{self, Mark},
     },
-    disk::{DirLock, Io, replace_file},
+    disk::{DirLock, Disk, Io, replace_file},
     journal::{JournalConfig, RollSettings},
     seams::Entropy,
     statelog::{Presence, StateLog},
@@ -203,13 +207,7 @@ impl Recovery {
         let (disk, dir) = (self.io.disk.as_ref(), &self.dir);
         let write = |name: &str, bytes: &[u8]| replace_file(disk, &dir.join(name), &[bytes]);
         let cluster_id = cluster_id::renew(entropy, self.identity.cluster_id.unwrap_or_default());
-        write(
-            version_mark::FILE_NAME,
-            &version_mark::encode(Mark {
-                active: LATEST,
-                noted: LATEST,
-            }),
-        )?;
+        mark_latest_version(disk, dir, LATEST)?;
         let identity = Identity {
             cluster_id: Some(cluster_id),
             ..self.identity.clone()
@@ -296,6 +294,15 @@ impl Recovery {
         self.log.flush_lazy();
         id_of(CONTROLLER.0)
     }
+}
+
+/// Keeps earlier releases from starting on a directory whose controller is about to be upgraded.
+fn mark_latest_version(disk: &dyn Disk, dir: &Path, active: u32) -> io::Result<()> {
+    let mark = version_mark::encode(Mark {
+        active,
+        noted: LATEST,
+    });
+    replace_file(disk, &dir.join(version_mark::FILE_NAME), &[&mark])
 }
 
 fn upgrade_from(from: u32) -> Bytes {

@@ -127,7 +127,8 @@ impl Outcomes {
         batch: &StampedBatch,
         until_us: u64,
     ) {
-        let Some(marker) = batch.marker() else {
+        // A stand-in has the number of the transaction before its own.
+        let Some(marker) = batch.marker().filter(|_| !batch.is_stand_in()) else {
             return;
         };
         self.note_decision(partition, batch, &marker);

@@ -1,4 +1,4 @@
-//! `imprint log repair --give-up`, the last resort. It leaves gaps where the log can have them, and otherwise truncates it.
+//! `imprint log repair --give-up`, the last resort: shows what it would lose, and asks.
 
 use super::super::args::GlobalArgs;
 use super::super::confirm::confirm_twice;
@@ -7,15 +7,15 @@ use super::super::output::{self, say};
 use super::args::RepairArgs;
 use super::directory::{self, Directory};
 use super::repair::{failed, io};
-use imprint_node_state::controller::ControllerMachine;
-use imprint_node_state::version::{PACKED_BATCHES, feature};
+use imprint_node_server::node::recover::{Effect, GiveUp};
+use imprint_node_state::controller::{
+    GROUPS_TOPIC, QUEUES_TOPIC, SCHEMAS_TOPIC, TRANSACTIONS_TOPIC,
+};
 use imprint_raft::disk::RealDisk;
 use imprint_raft::offline::check::Report;
-use imprint_raft::offline::repair::{self, Gap, Gaps, GiveUpError, Loss, MarkerOutcome};
-use imprint_raft::{offline, version_mark};
+use imprint_raft::offline::repair::{Gap, Gaps, GiveUpError, Loss, LostMarker, MarkerOutcome};
 use serde_json::{Value, json};
 use std::ops::Range;
-use std::path::Path;
 
 const ALL_WERE_ASKED: &str =
     "Have you started all other replicas and found that none has these messages?";
@@ -28,43 +28,32 @@ pub fn run(
     report: &Report,
     group: u64,
 ) -> Result<(), CliError> {
-    let (name, keeps_state) = partition_of(&dir.place.data, group);
-    let mark = version_mark::load(&RealDisk, &dir.place.data).map_err(failed)?;
-    let gaps = match feature(PACKED_BATCHES).filter(|packed| mark.active < packed.since) {
-        Some(packed) => Err(format!("that needs logical version {}", packed.since)),
-        None if keeps_state.is_none() => Err("this node's copy of the controller does not know its topic; if Raft group 0 is damaged too, repair that first".to_owned()),
-        None => Gaps::plan(&RealDisk, &dir.place, report, (group, keeps_state == Some(true)))
-            .map_err(refused)?
-            .map_err(|why| why.to_string()),
+    let plan = GiveUp::plan(&RealDisk, &dir.place, report, group).map_err(refused)?;
+    let name = match &plan.topic {
+        Some((topic, index)) => format!("Raft group {group} ({}/{index})", topic.name),
+        None => "Raft group 0 (the controller)".to_owned(),
     };
-    match gaps {
-        Ok(gaps) => leave_gaps(global, args, dir, &gaps, &name)?,
-        Err(why) => {
-            let loss = repair::loss(&RealDisk, &dir.place, report, group).map_err(refused)?;
-            let text = loss_text(&loss, &name, &why) + consequences(group, keeps_state);
-            truncate(global, args, dir, &loss, text)?;
+    let done = match &plan.effect {
+        Effect::Gaps(gaps) => {
+            confirm_gaps(global, args, gaps, &name)?;
+            "the damaged batches are replaced by a gap; their bytes are in quarantine/"
         }
+        Effect::Truncation { loss, why_no_gap } => {
+            let topic = plan.topic.as_ref().map(|(topic, _)| topic.name.as_str());
+            let mut text = loss_text(loss, &name, why_no_gap) + consequences(topic) + "\n";
+            if topic.is_none() && loss.membership.is_some() {
+                text += "The controller's voters have changed since, and later nodes will be refused. Keep all nodes stopped, and then run `imprint cluster recover` on this one.\n";
+            }
+            confirm_truncation(global, args, loss, text)?;
+            "log truncated; the removed bytes are in quarantine/"
+        }
+    };
+    if args.dry_run {
+        return Ok(());
     }
-    match args.dry_run {
-        true => Ok(()),
-        false => directory::verdict(&dir.place, &dir.check(false)?),
-    }
-}
-
-/// The Raft group's name for people, and whether its log is a state machine's, as far as this node's controller knows.
-fn partition_of(data: &Path, group: u64) -> (String, Option<bool>) {
-    let (mut machine, state) = ControllerMachine::new();
-    // The topics before any damage still count.
-    let _ = offline::replay(&RealDisk, data, 0, &mut machine);
-    let state = state.borrow();
-    let mut partitions = state.indexed_partitions();
-    match partitions.find(|(.., partition)| partition.partition_id == group) {
-        Some((topic, index, _)) => (
-            format!("Raft group {group} ({}/{index})", topic.name),
-            Some(topic.is_internal()),
-        ),
-        None => (format!("Raft group {group}"), (group == 0).then_some(true)),
-    }
+    plan.apply(&io(), &dir.place).map_err(refused)?;
+    say(done);
+    directory::verdict(&dir.place, &dir.check(false)?)
 }
 
 /// Fails unless the operator has named exactly the `lost` offsets.
@@ -82,10 +71,10 @@ fn listed(ranges: &[Range<u64>]) -> String {
     Vec::from_iter(ranges.iter().map(|range| format!("{range:?}"))).join(",")
 }
 
-fn leave_gaps(
+/// Shows the gaps, and asks unless it is a dry run.
+fn confirm_gaps(
     global: &GlobalArgs,
     args: &RepairArgs,
-    dir: &Directory,
     gaps: &Gaps,
     name: &str,
 ) -> Result<(), CliError> {
@@ -111,20 +100,16 @@ fn leave_gaps(
         &format!("Discard {count} messages of {name}, including acknowledged ones?"),
         &format!("They can't be filled in from a copy afterwards. {ALL_WERE_ASKED}"),
         args.yes,
-    )?;
-    gaps.leave(&io(), &dir.place).map_err(refused)?;
-    say("the damaged batches are replaced by a gap; their bytes are in quarantine/");
-    Ok(())
+    )
 }
 
 fn outcome(outcome: MarkerOutcome) -> (&'static str, &'static str) {
     match outcome {
         MarkerOutcome::Committed => ("committed", "it stays committed"),
         MarkerOutcome::Aborted => ("aborted", "it stays aborted"),
-        MarkerOutcome::Unknown => ("unknown", "nothing tells its outcome, so it is aborted"),
-        MarkerOutcome::LeftOpen => (
-            "open",
-            "it stays open; abort it if health reports a stuck last stable offset",
+        MarkerOutcome::Unknown => (
+            "unknown",
+            "nothing has recorded its outcome, so it is aborted",
         ),
     }
 }
@@ -134,7 +119,8 @@ fn gaps_value(gaps: &Gaps) -> Value {
         let transactions = gap.markers.iter().map(|marker| {
             json!({
                 "producer_id": marker.producer_id,
-                "first_offset": marker.first_offset,
+                "first_offset": marker.offsets.start,
+                "to_offset": marker.offsets.end,
                 "outcome": outcome(marker.outcome).0,
             })
         });
@@ -161,17 +147,21 @@ fn gaps_value(gaps: &Gaps) -> Value {
     })
 }
 
-/// `offsets` reach from the transaction's first one to the gap.
-fn marker_line(producer: u64, offsets: Range<u64>, ended: MarkerOutcome) -> String {
-    let (first, outcome) = (offsets.start, outcome(ended).1);
-    let hidden = match ended {
+fn marker_line(marker: &LostMarker) -> String {
+    let (producer, offsets, outcome) = (
+        marker.producer_id,
+        &marker.offsets,
+        outcome(marker.outcome).1,
+    );
+    let hidden = match marker.outcome {
         MarkerOutcome::Unknown => format!(
-            ". `read_committed` consumers lose all of this producer's messages in offsets {offsets:?}: an earlier gap there may hide the ends of further transactions"
+            ". `read_committed` consumers lose all of this producer's messages in offsets {offsets:?}"
         ),
         _ => String::new(),
     };
     format!(
-        "    the marker of producer {producer}'s transaction from offset {first} may be among them: {outcome}{hidden}\n"
+        "    the marker of producer {producer}'s transaction from offset {} may be among them: {outcome}{hidden}\n",
+        offsets.start
     )
 }
 
@@ -186,10 +176,7 @@ fn gaps_text(gaps: &Gaps) -> String {
             ""
         };
         text += &format!("  {offsets:?}: {about}{batches} batch(es) in {segment}{unneeded}\n");
-        for marker in &gap.markers {
-            let before_gap = marker.first_offset..offsets.start;
-            text += &marker_line(marker.producer_id, before_gap, marker.outcome);
-        }
+        text.extend(gap.markers.iter().map(marker_line));
         if gap.changes_closed_length {
             text += "    the segment's length changes, so a replica that is added before it expires may end its segments elsewhere\n";
         }
@@ -207,10 +194,10 @@ fn gaps_text(gaps: &Gaps) -> String {
     text
 }
 
-fn truncate(
+/// Shows the loss, and asks unless it is a dry run.
+fn confirm_truncation(
     global: &GlobalArgs,
     args: &RepairArgs,
-    dir: &Directory,
     loss: &Loss,
     text: String,
 ) -> Result<(), CliError> {
@@ -225,21 +212,19 @@ fn truncate(
             "Discard {} messages of Raft group {group}, including acknowledged ones?",
             lost.end - lost.start
         ),
-        &format!(
-            "A replica that still has them is truncated too, once one without them is leader. {ALL_WERE_ASKED}"
-        ),
+        &format!("The other replicas are then truncated too. {ALL_WERE_ASKED}"),
         args.yes,
-    )?;
-    repair::give_up(&io(), &dir.place, loss, lost).map_err(refused)?;
-    say("log truncated; the removed bytes are in quarantine/");
-    Ok(())
+    )
 }
 
 fn refused(error: GiveUpError) -> CliError {
     match error {
         GiveUpError::OtherOffsets { .. }
         | GiveUpError::NotDamaged(_)
+        | GiveUpError::NeedsVersion9(_)
+        | GiveUpError::JoinedLater
         | GiveUpError::AtFront { .. } => CliError::Usage(error.to_string()),
+        GiveUpError::UnknownTopic(_) => CliError::Unusable(error.to_string()),
         GiveUpError::Unknown(_) => CliError::NoSuchFile {
             path: error.to_string(),
         },
@@ -276,39 +261,29 @@ fn loss_text(loss: &Loss, name: &str, why: &str) -> String {
     text
 }
 
-/// What a truncation does besides losing entries.
-fn consequences(group: u64, keeps_state: Option<bool>) -> &'static str {
-    match (group, keeps_state) {
-        (0, _) => {
-            "This is the controller's log. Topics and producers created in the lost range disappear, but their data would \
-             reappear in topics created later. Copy out the remaining messages and start a new cluster.\n"
+/// What a truncation of a topic's partition, or else of the controller, does besides losing entries.
+fn consequences(topic: Option<&str>) -> &'static str {
+    match topic {
+        None => {
+            "Topics, settings, users, rights and members go back to their state before the damage: a deleted user can log in again, a deleted topic returns empty, and a \
+             retention that was raised is as it was. The data of later topics goes to quarantine, also of internal ones, and no id is used again. Named producers \
+             are fenced, uploads are paused, and the cluster gets this release's logical version: upgrade every node first."
         }
-        (_, Some(true)) => {
-            "This is an internal topic. The consumer groups, queues, transactions or schemas in this partition go back to their \
-             state before the damage, and later ones disappear. Check them afterwards.\n"
+        Some(GROUPS_TOPIC) => {
+            "The consumer groups in this partition go back to their offsets before the damage, and later ones have none. All members join again."
         }
-        _ => {
+        Some(QUEUES_TOPIC) => {
+            "The queues in this partition go back to their state before the damage, and deliver again what was finished since. Later ones start anew."
+        }
+        Some(SCHEMAS_TOPIC) => {
+            "The schemas that were registered since the damage are lost, and their records fail to decode until you import them. No id is used again."
+        }
+        Some(TRANSACTIONS_TOPIC) => {
+            "The transactional producers in this partition are fenced, and must start again. A transaction is aborted wherever it lacks its marker."
+        }
+        Some(_) => {
             "Consumer groups keep their committed offsets, so those beyond the new end would skip new messages: reset them \
-             with `imprint group seek`.\n"
+             with `imprint group seek`."
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_lost_outcome_names_all_the_intact_messages_that_it_hides() {
-        let line = marker_line(22, 11..32, MarkerOutcome::Unknown);
-        assert!(line.contains("lose all of this producer's messages in offsets 11..32"));
-        assert!(!marker_line(22, 11..32, MarkerOutcome::Aborted).contains("lose"));
-    }
-
-    #[test]
-    fn a_truncation_warns_of_what_its_kind_of_log_loses() {
-        assert!(consequences(0, Some(true)).contains("reappear in topics created later"));
-        assert!(consequences(26, Some(true)).contains("later ones disappear"));
-        assert!(consequences(26, Some(false)).contains("group seek"));
     }
 }

@@ -527,7 +527,8 @@ pub trait Replicas: Send + Sync {
     /// Lets that replica elect a leader without these nodes.
     fn waive_voters(&self, _group: GroupId, _nodes: &std::collections::BTreeSet<NodeId>) {}
     /// Closes a replica, if it is open, and removes what it stored.
-    async fn remove(&self, group: GroupId) -> Result<(), ReplicaError>;
+    /// With `keep`, its files go to quarantine.
+    async fn remove(&self, group: GroupId, keep: bool) -> Result<(), ReplicaError>;
 }
 
 /// Why a call to another node has no answer.

@@ -104,6 +104,8 @@ impl Fates {
         let offset = input.batch.base_offset();
         match input.batch.marker() {
             _ if offset >= self.map_end => BatchFate::Copy,
+            // They tell a mirror why it has more.
+            _ if input.batch.is_stand_in() => BatchFate::Copy,
             Some(_) if self.is_last(offset) => BatchFate::Copy,
             Some(_) => BatchFate::Remove,
             None if input.is_aborted => BatchFate::Remove,

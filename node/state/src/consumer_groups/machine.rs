@@ -186,6 +186,10 @@ impl StateMachine for GroupsState {
                 self.set_limits(envelope::decode(record.body)?);
                 (Answer::new(Ok(())), false)
             }
+            super::fence::KIND => {
+                self.fence_all(stamp_us);
+                (Answer::new(Ok(())), true)
+            }
             super::sessions::SILENCES => {
                 self.silences = envelope::decode(record.body)?;
                 (Answer::new(Ok(())), false)

@@ -41,6 +41,7 @@ pub mod classic;
 mod command;
 pub mod consumer;
 mod empty;
+pub mod fence;
 mod group;
 mod limits;
 mod machine;

@@ -24,7 +24,7 @@ pub struct GroupsState {
     /// The names of those that have members.
     occupied: BTreeSet<String>,
     /// A group that comes anew counts its generations from here, so that nothing said to its predecessor's members fits it.
-    forgotten_generation: u64,
+    pub(super) forgotten_generation: u64,
     /// What the groups take, about, without the empty ones.
     bytes: u64,
     empty: EmptyGroups,

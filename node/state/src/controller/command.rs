@@ -227,7 +227,7 @@ pub fn batch_of(
 }
 
 /// As [`batch_of`], with this message id in every frame.
-pub(crate) fn batch_with_id(
+pub fn batch_with_id(
     log: GroupId,
     commands: &[Bytes],
     id: u128,

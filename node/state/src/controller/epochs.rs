@@ -88,6 +88,16 @@ impl ControllerState {
         });
     }
 
+    /// For all new topics, since a lost one may have had their name.
+    pub(super) fn raise_new_epochs(&mut self) {
+        self.change_epoch_bases(|bases| {
+            for slot in 0..NAME_SLOTS {
+                let next = bases.next.entry(slot).or_default();
+                *next = raised(*next);
+            }
+        });
+    }
+
     /// For the partitions that get an empty log in a forced recovery, chosen by partition id.
     pub(super) fn restart_epochs(&mut self, restarts: impl Fn(u64) -> bool) {
         let mut restarted = Vec::new();

@@ -27,6 +27,7 @@ pub mod epochs;
 pub mod former_replication;
 pub mod kafka_access;
 pub mod listeners;
+pub mod lost_ids;
 pub(crate) mod machine;
 pub mod maintenance;
 pub mod members;

@@ -105,6 +105,16 @@ impl Producers {
         self.next_id = self.next_id.max(first);
     }
 
+    /// Fences every named producer. The next holder of its name gets a new id.
+    pub(super) fn use_up_epochs(&mut self) {
+        let names = Arc::make_mut(&mut self.names)
+            .values_mut()
+            .map(|named| &mut named.epoch);
+        names
+            .chain(Arc::make_mut(&mut self.epochs).values_mut())
+            .for_each(|epoch| *epoch = MAX_PRODUCER_EPOCH);
+    }
+
     /// Forgets all names and skips the ids below `first`. Returns the next id.
     pub(super) fn restart_at(&mut self, first: u64) -> u64 {
         *self = Self {

@@ -14,6 +14,7 @@ pub(super) const MUTATIONS: &[Handler] = &[
     Handler::of::<super::members::SetLeaving>(),
     Handler::of::<super::members::FinishRemoval>(),
     Handler::of::<super::members::RecoverFrom>(),
+    Handler::of::<super::lost_ids::SkipLostIds>(),
     // 40 to 59: partitions, placement and maintenance.
     Handler::of::<super::maintenance::SetRack>(),
     Handler::of::<super::maintenance::SetDownNodes>(),
@@ -133,6 +134,7 @@ sections! {
     factor_origins: super::default_replication::FactorOrigins,
     former_replication: super::former_replication::FormerReplication,
     deleted_users: super::deleted_users::DeletedUsers,
+    lost_ids: super::lost_ids::LostIds,
     rotations: super::rotation::Rotations,
     cluster_settings: super::cluster_settings::ClusterSettings,
 }

@@ -20,7 +20,7 @@ envelope! {
 
 envelope! {
     /// The group's configs and the node's limit, as the proposer knew them.
-    #[derive(Debug, Clone, PartialEq)]
+    #[derive(Debug, Clone, Default, PartialEq)]
     pub struct QueueRules: version 4, compat 0 {
         lock_us: u64,
         delivery_limit: u16,
@@ -98,6 +98,29 @@ envelope_union! {
         11 => EndPauses(EndPauses),
         12 => SetOrder(SetOrder),
         13 => Retry(RetryKept),
+        14 => Fence(FenceQueues),
+    }
+}
+
+envelope! {
+    /// Follows a cut of the log, and concerns every group. From logical version 9.
+    #[derive(Debug, Clone, PartialEq)]
+    pub struct FenceQueues: version 0, compat 0 {}
+}
+
+impl QueueCommand {
+    pub fn fence() -> Self {
+        let change = QueueChange::Fence(FenceQueues {});
+        Self {
+            group: String::new(),
+            now_us: 0,
+            rules: QueueRules::default(),
+            origin: None,
+            edits: vec![QueueEdit {
+                partition_id: None,
+                change,
+            }],
+        }
     }
 }
 

@@ -345,7 +345,7 @@ impl Queue {
             QueueChange::SetOrder(order) if order.is_ordered != self.is_ordered => {
                 (self.is_ordered, self.generation) = (order.is_ordered, 0);
             }
-            QueueChange::Rewind(_) | QueueChange::SetOrder(_) => {}
+            QueueChange::Rewind(_) | QueueChange::SetOrder(_) | QueueChange::Fence(_) => {}
         }
         // Blocked and waiting messages may leave thousands of spans before those in use.
         let first_changed = match change {

@@ -18,6 +18,8 @@ const OUTCOME_BYTES: u64 = 24;
 const EXCHANGE_BYTES: u64 = 48;
 /// Spans that a queue may have however full the state is.
 const FREE_SPANS: usize = 4;
+/// More commands than a cut can lose.
+const SKIPPED_REVISIONS: u64 = 1 << 40;
 
 envelope! {
     /// The snapshot.
@@ -144,6 +146,7 @@ impl QueuesState {
         for edit in &command.edits {
             outcomes.push(match edit.partition_id {
                 Some(partition_id) => self.edit(command, partition_id, &edit.change),
+                None if matches!(edit.change, QueueChange::Fence(_)) => self.fence(),
                 None => self.edit_all(command, &edit.change),
             });
         }
@@ -153,6 +156,17 @@ impl QueuesState {
         }
         self.drop_if_empty(&command.group);
         outcomes
+    }
+
+    /// Outdates the views and the planned claims of all dispatchers, which may have seen later revisions.
+    fn fence(&mut self) -> EditOutcome {
+        self.record.revision += SKIPPED_REVISIONS;
+        let (revision, groups) = (self.record.revision, self.record.groups.values_mut());
+        for queue in groups.flat_map(|group| group.queues.values_mut()) {
+            (queue.revision, queue.writer) = (revision, 0);
+            queue.generation = if queue.is_ordered { revision } else { 0 };
+        }
+        EditOutcome::default()
     }
 
     fn replay(&self, command: &QueueCommand) -> Option<Vec<EditOutcome>> {

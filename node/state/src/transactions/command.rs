@@ -41,13 +41,33 @@ envelope! {
 
 envelope_union! {
     #[derive(Debug, Clone, PartialEq)]
-    pub enum Action: version 0, compat 0 {
+    pub enum Action: version 1, compat 0 {
         1 => Init(Init),
         2 => Add(AddParticipants),
         3 => End(End),
         4 => Abort(AbortOpen),
         5 => Complete(Complete),
         6 => Expire(Expire),
+        7 => Fence(FenceProducers),
+    }
+}
+
+envelope! {
+    /// Follows a cut of the log, and concerns every id. From logical version 9.
+    #[derive(Debug, Clone, PartialEq)]
+    pub struct FenceProducers: version 0, compat 0 {}
+}
+
+impl TransactionCommand {
+    pub fn fence() -> Self {
+        Self {
+            id: String::new(),
+            action: Action::Fence(FenceProducers {}),
+            term: 0,
+            spare_producer_id: None,
+            marked: None,
+            max_state_bytes: None,
+        }
     }
 }
 

@@ -24,8 +24,8 @@ mod state;
 mod tests;
 
 pub use command::{
-    AbortOpen, Action, AddParticipants, Complete, End, Expire, Init, Participant, ProducerEpoch,
-    TransactionCommand,
+    AbortOpen, Action, AddParticipants, Complete, End, Expire, FenceProducers, Init, Participant,
+    ProducerEpoch, TransactionCommand,
 };
 pub use machine::Shard;
 pub use state::{Phase, Transaction, TransactionsRecord, TransactionsState, not_found};

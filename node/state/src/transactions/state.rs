@@ -59,7 +59,7 @@ envelope! {
 envelope! {
     /// The snapshot format.
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub struct TransactionsRecord: version 1, compat 0 {
+    pub struct TransactionsRecord: version 2, compat 0 {
         ids: BTreeMap<String, Transaction>,
         /// `None`: no command has set a limit, and nothing is evicted.
         #[since(1)]
@@ -67,6 +67,9 @@ envelope! {
         /// How many ids were evicted; 0 without a limit.
         #[since(1)]
         evicted: u64 = 0,
+        /// An operator has truncated the log. False before logical version 9.
+        #[since(2)]
+        was_cut: bool = false,
     }
 }
 
@@ -260,6 +263,21 @@ impl Transaction {
         }
     }
 
+    /// Its epoch and number may have been used since. So it aborts what is open, and the next `Init` gets a new producer id.
+    fn fence(&mut self) {
+        if self.phase == Phase::Open {
+            let epoch = self.producer.epoch.saturating_add(1);
+            self.decide(
+                false,
+                ProducerEpoch {
+                    epoch,
+                    ..self.producer
+                },
+            );
+        }
+        (self.producer.epoch, self.previous, self.token) = (LAST_EPOCH, None, 0);
+    }
+
     /// An upper bound of its memory, indexes included.
     fn bytes(&self, id: &str) -> usize {
         let participants = self
@@ -312,6 +330,13 @@ impl TransactionsState {
         self.get(self.by_producer.get(&producer_id)?)
     }
 
+    /// Whether a producer will get no further marker, since it is unknown or was fenced after a cut.
+    pub fn has_lost(&self, producer_id: u64) -> bool {
+        self.of_producer(producer_id).is_none_or(|known| {
+            known.is_at_last_epoch() && known.previous.is_none() && !known.is_unfinished()
+        })
+    }
+
     pub fn open(&self) -> impl Iterator<Item = (&String, &Transaction)> {
         self.open
             .iter()
@@ -350,6 +375,15 @@ impl TransactionsState {
         command: &TransactionCommand,
         stamp_us: u64,
     ) -> Result<ProducerEpoch, Failure> {
+        if matches!(command.action, Action::Fence(_)) {
+            let mut record = std::mem::take(&mut self.record);
+            record.ids.values_mut().for_each(Transaction::fence);
+            *self = Self::from_record(TransactionsRecord {
+                was_cut: true,
+                ..record
+            });
+            return Ok(ProducerEpoch::default());
+        }
         let mut next = self.successor(command, stamp_us)?;
         let (id, producer) = (&command.id, next.producer);
         let max_state_bytes = command.max_state_bytes.or(self.record.max_state_bytes);
@@ -411,6 +445,7 @@ impl TransactionsState {
             },
             Action::Abort(abort) => next.abort(abort.number, command)?,
             Action::Complete(complete) => next.complete((complete.producer_id, complete.number)),
+            Action::Fence(_) => {}
             Action::Expire(expire)
                 if expire.updated_us == next.updated_us && !next.is_unfinished() => {}
             Action::Expire(_) => {

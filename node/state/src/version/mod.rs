@@ -171,6 +171,8 @@ pub const DELETED_USERS: &str = "deleted-users";
 pub const CLUSTER_SETTINGS: &str = "cluster-settings";
 /// A user's old password can stay valid for a while.
 pub const PASSWORD_ROTATION: &str = "password-rotation";
+/// A state machine skips ids after a cut of its log, and a gap can abort the transactions that are open across it.
+pub const FENCED_CUTS: &str = "fenced-cuts";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -521,6 +523,12 @@ pub const FEATURES: &[Feature] = &[
         since: 9,
         always: true,
         about: "an old password can stay valid for a while beside the new one",
+    },
+    Feature {
+        name: FENCED_CUTS,
+        since: 9,
+        always: true,
+        about: "giving up damage reuses no id, and leaves no transaction without an outcome",
     },
 ];
 

@@ -34,16 +34,7 @@ pub fn empty_batches(
 #[doc(hidden)]
 pub fn empty_batch_like(like: &BatchHeader, span: u32) -> StampedBatch {
     assert!((1..=MAX_SPAN).contains(&span));
-    let mut record = Vec::from(envelope::encode(&PackedRecord {
-        encoding: Encoding::Empty as u8,
-        codec: 0,
-        records: 0,
-        skip: span,
-        plain_length: 0,
-        max_timestamp_ms: -1,
-        log_append_time: false,
-        plain_checksum: None,
-    }));
+    let mut record = Vec::from(envelope::encode(&PackedRecord::empty(span)));
     let least = PREFIX_LEN + header_len(PACKED_HEADER_KEY.as_bytes(), &record);
     let length = least.max(like.batch_length as usize);
     record.resize(record.len() + length - least, 0);
@@ -54,6 +45,51 @@ pub fn empty_batch_like(like: &BatchHeader, span: u32) -> StampedBatch {
     out.add_header(PACKED_HEADER_KEY.as_bytes(), &record);
     out.end_frame();
     out.finish_at(like, like.base_offset)
+}
+
+/// A stand-in of exactly the length of `like`, which may be too short for the packed header. Such a *bare* one has only zeros as its
+/// payload. From logical version 9.
+pub fn bare_batch_like(like: &BatchHeader, span: u32) -> StampedBatch {
+    let whole = empty_batch_like(like, span);
+    if whole.len() == like.batch_length {
+        return whole;
+    }
+    let padding = vec![0; like.batch_length as usize - PREFIX_LEN];
+    let mut out = Assembler::with_capacity(1, like.batch_length as usize - HEADER_LEN);
+    out.begin_frame_with(PACKED_MESSAGE_ID, span - 1, 0, &[&padding]);
+    out.end_frame();
+    out.finish_at(like, like.base_offset)
+}
+
+impl StampedBatch {
+    pub(super) fn is_bare(&self) -> bool {
+        self.header().may_be_stand_in()
+            && self.is_packed()
+            && self.frames().all(|frame| frame.user_headers.is_empty())
+    }
+
+    /// Gives a bare stand-in its packed header, which a client up to 0.1.8 needs.
+    #[doc(hidden)]
+    pub fn describe_if_bare(&mut self) {
+        if self.is_bare() {
+            *self = empty_batch_like(self.header(), self.span());
+        }
+    }
+}
+
+impl PackedRecord {
+    pub(super) fn empty(span: u32) -> Self {
+        Self {
+            encoding: Encoding::Empty as u8,
+            codec: 0,
+            records: 0,
+            skip: span,
+            plain_length: 0,
+            max_timestamp_ms: -1,
+            log_append_time: false,
+            plain_checksum: None,
+        }
+    }
 }
 
 #[cfg(test)]
@@ -74,6 +110,26 @@ mod tests {
             let packed = batch.packed().unwrap().unwrap();
             assert_eq!((batch.len(), batch.next_offset()), (length, 12));
             assert_eq!((packed.encoding(), packed.skip()), (Encoding::Empty, 5));
+        }
+    }
+
+    #[test]
+    fn a_stand_in_is_as_short_as_any_batch() {
+        for batch_length in [304, 305, 361, 362, 363] {
+            let like = BatchHeader {
+                partition_id: 3,
+                origin_timestamp: crate::batch::STAND_IN_ORIGIN_US,
+                batch_length,
+                ..BatchHeader::default()
+            };
+            let mut batch =
+                StampedBatch::verify(bare_batch_like(&like, 5).to_contiguous(), 3).unwrap();
+            assert_eq!(
+                (batch.len(), batch.span(), batch.record_count()),
+                (batch_length, 5, 0)
+            );
+            batch.describe_if_bare();
+            assert!(batch.is_stand_in() && batch.len() == batch_length.max(362));
         }
     }
 }

@@ -22,7 +22,7 @@ mod inflate;
 pub(crate) mod runs;
 
 pub use codec::Codec;
-pub use empty::{empty_batch_like, empty_batches};
+pub use empty::{bare_batch_like, empty_batch_like, empty_batches};
 pub(crate) use inflate::{InflateError, Inflater};
 
 use super::assemble::{Assembler, FrameSink, header_len};
@@ -233,6 +233,10 @@ impl StampedBatch {
         let Some(frame) = self.is_packed().then(|| self.frames().next()).flatten() else {
             return Ok(None);
         };
+        if self.is_bare() {
+            return Packed::new(PackedRecord::empty(self.span()), Bytes::new(), self.span())
+                .map(Some);
+        }
         let header = user_headers::find(frame.user_headers, PACKED_HEADER_KEY)
             .ok_or(PackedError::Mismatch("message id"))?;
         let (_, blob) = self.parts();

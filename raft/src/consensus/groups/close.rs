@@ -8,6 +8,7 @@ use tokio::time::timeout;
 
 use super::{Groups, OpenGroupError, SlotGuard};
 use crate::consensus::group::Group;
+use crate::journal::set_aside_orphan;
 use crate::owner::ReplicaOwner;
 
 /// A shutdown stops waiting once no replica has closed and no sync has ended for this long. Nothing else would end a process whose read hangs.
@@ -25,6 +26,11 @@ impl Drop for Groups {
 impl Groups {
     /// Stops a replica and deletes its data. Waits for as long as one of its disk jobs hangs.
     pub async fn drop_group(&self, group_id: u64) -> Result<(), OpenGroupError> {
+        self.remove_group(group_id, false).await
+    }
+
+    /// As [`Groups::drop_group`]. With `keep`, its data goes to quarantine.
+    pub async fn remove_group(&self, group_id: u64, keep: bool) -> Result<(), OpenGroupError> {
         let mut slot = self.slots.lock(group_id).await;
         self.forget(group_id);
         self.stop_replica(&slot).await;
@@ -35,7 +41,15 @@ impl Groups {
         slot.end_closing();
         let permit = self.deletion_permits.acquire().await;
         slot.begin_deleting();
-        let deleted = owner.delete(self.group_dir(group_id)).await;
+        let deleted = match keep {
+            true => {
+                let data = self.data_dir.clone();
+                owner
+                    .set_aside(move |io| set_aside_orphan(io, &data, group_id))
+                    .await
+            }
+            false => owner.delete(self.group_dir(group_id)).await,
+        };
         drop(permit);
         // A replica that is still stored must stay suspect.
         if owner.state().is_none() {

@@ -25,8 +25,9 @@ use crate::consensus::machine::{GroupMachine, Machine, ResumeError, SnapshotThre
 use crate::consensus::membership::bootstrap::Bootstrap;
 use crate::consensus::network::{Followers, GroupNetwork};
 use crate::consensus::outbound::Pacing;
+use crate::consensus::repair::cut::pending_fence;
 use crate::consensus::repair::{DamagedLog, DownGroup, OfflineReplica};
-use crate::consensus::snapshot::{SnapshotOwner, producer_tables};
+use crate::consensus::snapshot::{SnapshotOwner, forget_outdated_producers, producer_tables};
 use crate::consensus::snapshot_task;
 use crate::consensus::store::{DamagedReadPolicy, LogStore, SnapshotInstallLock};
 use crate::consensus::times::KnownTimes;
@@ -244,6 +245,26 @@ impl Groups {
             return Err(self.register_offline(owner, again, DamagedLog::Opened(journal), reason));
         }
         let keeps_state = machine.has_state_machine();
+        if keeps_state {
+            let log = Arc::clone(&journal);
+            let fence = offloaded(owner.io(), move || pending_fence(&log))
+                .await
+                .flatten();
+            if fence
+                .map_err(|source| OpenGroupError::Io { group: id, source })?
+                .is_some()
+            {
+                let reason =
+                    "its last entries were given up, and it asks the other replicas for them"
+                        .to_owned();
+                return Err(self.register_offline(
+                    owner,
+                    again,
+                    DamagedLog::Opened(journal),
+                    reason,
+                ));
+            }
+        }
         let followers = Followers::new(Pacing::new(self));
         let network = GroupNetwork {
             followers: Arc::clone(&followers),
@@ -470,14 +491,15 @@ impl Groups {
             let tables =
                 || producer_tables(io.disk.as_ref(), &dir, SnapshotOwner { group, cluster });
             let open = || {
+                let wrap = |source| OpenError::Io {
+                    path: dir.clone(),
+                    source,
+                };
                 // A replica that may bootstrap is the first on its node. Any files are its own.
                 if joins {
-                    let aside = set_aside_leftovers(&own, &data_dir);
-                    aside.map_err(|source| OpenError::Io {
-                        path: dir.clone(),
-                        source,
-                    })?;
+                    set_aside_leftovers(&own, &data_dir).map_err(wrap)?;
                 }
+                forget_outdated_producers(io.disk.as_ref(), &dir).map_err(wrap)?;
                 Journal::open_owned(Arc::clone(&own), dir.clone(), config, &tables)
             };
             match open() {

@@ -82,7 +82,7 @@ impl Group {
     }
 
     pub async fn give_up_row(self: &Arc<Self>, term: u64, row: &Row) -> Result<(), StepError> {
-        self.history().give_up(term, row).await
+        self.history().give_up(term, row, self.log()).await
     }
 
     pub fn history_sources(&self) -> Vec<NodeId> {

@@ -20,6 +20,7 @@ use super::eligibility::IneligibleReason;
 use crate::consensus::group::Group;
 use crate::consensus::groups::Groups;
 use crate::consensus::peer_query::ask_group_states;
+use crate::consensus::repair::cut::is_fence_term;
 use crate::disk::offloaded;
 use crate::journal::LogPos;
 use crate::planted::Bug;
@@ -143,7 +144,17 @@ impl Groups {
             };
             logs.insert(self.node_id, own);
             let had_vote = !group.is_ineligible(IneligibleReason::MayHaveLostEntries);
-            let Some(floor) = group.update_floor(own_end, &questions[&group.id], &logs) else {
+            let mut voters = questions[&group.id].clone();
+            let is_fenced = |log: &Log| {
+                log.end
+                    .is_some_and(|end| is_fence_term(end.term, own_end.term))
+            };
+            // An operator's cut has taken this log back to a membership whose nodes may be gone.
+            if cause == Cause::Reset && logs.values().any(is_fenced) {
+                let assigned = self.assignments.other_nodes(group.id);
+                voters.retain(|node| assigned.contains(node));
+            }
+            let Some(floor) = group.update_floor(own_end, &voters, &logs) else {
                 continue;
             };
             let is_intact = |log: &Log| !log.is_suspect;

@@ -17,7 +17,8 @@ use tokio::sync::watch;
 use super::volume_replacement::VolumeReplacement;
 use crate::causes::with_causes;
 use crate::consensus::machine::{GroupMachine, Machine, SnapshotThreshold};
-use crate::consensus::snapshot::{SnapshotOwner, producer_tables};
+use crate::consensus::repair::cut::{append_fence, pending_fence};
+use crate::consensus::snapshot::{SnapshotOwner, forget_outdated_producers, producer_tables};
 use crate::consensus::store::APPEND_ENTRIES_MAX_BYTES;
 use crate::consensus::types::{GroupMembership, ReplicaNode, encode_membership, from_journal};
 use crate::disk::{Io, remove_if_there};
@@ -54,6 +55,7 @@ impl Survivor {
             ..JournalConfig::default()
         };
         let (dir, cluster) = (group_dir(data_dir, group), io.cluster());
+        forget_outdated_producers(io.disk.as_ref(), &dir)?;
         let tables = || producer_tables(io.disk.as_ref(), &dir, SnapshotOwner { group, cluster });
         let opened = Journal::open_with(
             io.clone(),
@@ -226,6 +228,9 @@ impl Survivor {
         commands: Option<AdmittedBatch>,
     ) -> io::Result<()> {
         self.skip_to_history_end().await?;
+        if let Some(fence) = pending_fence(&self.0)? {
+            append_fence(&self.0, replica, &fence).await?;
+        }
         let last = self.last_log_position()?;
         let voted = self.0.vote().map_or(0, |vote| vote.term);
         let in_manifest = self.0.manifest().last.map_or(0, |pos| pos.term);

@@ -11,6 +11,7 @@
 //! | a trimmed range of an only replica | as in the first two rows | replaced by a gap |
 //! | nothing but a digest, which no replica confirms | as in the first row | the digest is rebuilt |
 //! | a range that no replica has | down, or open with a damaged range; raises an alarm | an operator decides, offline |
+//! | the same in a state machine's log, after that decision | down | truncated and fenced: see [`cut`] |
 //! | nothing, but Raft has stopped on an error | reports it | reopened, with back-off |
 //! | nothing, but the disk is full of data that the leader has trimmed | takes no data | trimmed here too: see [`free_space`] |
 //!
@@ -19,6 +20,7 @@
 //!
 //! This module must not know how a segment looks on disk.
 
+pub(crate) mod cut;
 mod divergence;
 mod fetch;
 mod free_space;
@@ -304,7 +306,10 @@ impl Groups {
                 }
             }
         }
-        outcome
+        match group.journal().lacks_producers() {
+            true => Attempt::NeedsReopen,
+            false => outcome,
+        }
     }
 
     /// Repairs a segment from the other replicas, and returns the bytes fetched. If the result does not match the segment's

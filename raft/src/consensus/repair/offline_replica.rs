@@ -10,6 +10,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::fetch::{
     FetchOutcome, LeaderVerdict, UnavailableRange, fetch_damaged_range, keep_fetched,
@@ -31,6 +32,7 @@ pub(crate) struct OfflineReplica {
     pub owner: Arc<ReplicaOwner>,
     pub group: u64,
     pub damaged_log: DamagedLog,
+    pub(super) since: Instant,
     /// The spec for reopening the replica.
     spec: GroupSpec,
     /// Why the replica is still offline, as shown to operators.
@@ -126,6 +128,7 @@ impl OfflineReplica {
             owner,
             group: spec.group_id,
             damaged_log: patient,
+            since: Instant::now(),
             spec,
             status: Mutex::new("the damaged data will be fetched from another replica".to_owned()),
         })
@@ -191,6 +194,11 @@ impl Groups {
             nodes: self.assignments.other_nodes(down.group),
             peers: Arc::clone(&self.peers),
         };
+        if let DamagedLog::Opened(journal) = &down.damaged_log
+            && down.settle_cut(self, journal, &sources).await?
+        {
+            return Ok(0);
+        }
         match &down.damaged_log {
             DamagedLog::Opened(journal) if journal.lacks_manifest() => {
                 match self.fetch_leader_manifest(down, &sources).await {
@@ -272,6 +280,14 @@ impl Groups {
         stuck: UnavailableRange,
     ) -> Result<VerdictEffect, String> {
         let offset = stuck.wanted.offset;
+        // A client could write what looks like a fence to any other log.
+        let keeps_state = !down.spec.machine.snapshot().is_empty();
+        if keeps_state
+            && stuck.leader_verdict == LeaderVerdict::Undecided
+            && down.follow_cut(self, sources, offset).await?
+        {
+            return Ok(VerdictEffect::LogReplaced);
+        }
         if let DamagedLog::Opened(journal) = &down.damaged_log {
             match stuck.leader_verdict {
                 LeaderVerdict::Trimmed { start_offset, .. }
@@ -347,7 +363,7 @@ impl Groups {
     }
 
     /// Rescans an offline replica's files, and runs `change` on them in a blocking job.
-    async fn with_rescue(
+    pub(super) async fn with_rescue(
         &self,
         down: &OfflineReplica,
         change: impl FnOnce(Rescue) -> Result<(), String> + Send + 'static,

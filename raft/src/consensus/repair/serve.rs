@@ -85,7 +85,8 @@ async fn read_log_reply(groups: &Groups, message: ReadLogMessage) -> Result<Vec<
         let patient = down.damaged_log.clone();
         let read = move || patient.read(from, max, message.unproved);
         let pieces = offloaded(down.owner.io(), read).await;
-        let pieces = pieces.map_err(|e| e.to_string())??;
+        // An error would not tell a replica that lacks the batch from one that has yet to open.
+        let pieces = pieces.map_err(|e| e.to_string())?.unwrap_or_default();
         let (start, end) = down.damaged_log.start_and_end_offset();
         return Ok(encode_repair_reply(start..end, false, true, &pieces, None));
     }

@@ -529,7 +529,11 @@ fn an_only_replica_gives_up_a_batch_only_if_a_readable_snapshot_has_its_effect()
             progress: &|_| {},
         };
         let report = check::check(&disk, &place, &options).unwrap();
-        let gaps = Gaps::plan(&disk, &place, &report, (GROUP, true)).unwrap();
+        let known = crate::offline::repair::Known {
+            keeps_state: true,
+            ..Default::default()
+        };
+        let gaps = Gaps::plan(&disk, &place, &report, (GROUP, known)).unwrap();
         assert_eq!(gaps.is_ok(), is_covered, "{case:?}: {gaps:?}");
         let Ok(gaps) = gaps else { continue };
         gaps.leave(&io_of(&disk), &place).unwrap();

@@ -5,7 +5,8 @@
 //! | a control entry, a record of the segment's index, the next segment's name | how many batches lie before an offset |
 //! | lengths in the damaged bytes that lead exactly to the next intact batch | how many are in that range |
 //!
-//! If neither decides, the number is a guess that agrees with them and with the commit position.
+//! If neither decides, the number is a guess that agrees with them and with the commit position. Where no index depends on it, it
+//! leaves room for markers.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,11 +17,12 @@ use imprint_proto::batch::{
 };
 use imprint_proto::limits::CEILING_MAX_BATCH_BYTES;
 
-use super::DamagedSegment;
+use super::{DamagedSegment, LogFiles, marker_length};
 use crate::disk::{DiskFile, ReadAheadBuffer};
 use crate::journal::index::IndexRecord;
 use crate::journal::repair::RangeEnd;
-use crate::statelog::GroupState;
+
+const MOST_GUESSED_MARKERS: u64 = 64;
 
 /// What the damaged bytes of one range still tell.
 #[derive(Debug, Clone)]
@@ -72,9 +74,13 @@ impl LostBatches {
         Ok(())
     }
 
-    pub fn may_have_length(&self, length: u64) -> bool {
-        let lengths = self.lengths.as_ref();
-        lengths.is_none_or(|lengths| lengths.contains(&length))
+    /// The most batches of this length that the range can have held.
+    pub fn most_of_length(&self, length: u64) -> u64 {
+        let most = match &self.lengths {
+            Some(lengths) => lengths.iter().filter(|it| **it == length).count() as u64,
+            None => self.bytes.map_or(u64::MAX, |bytes| bytes / length),
+        };
+        most.min(self.offsets.end - self.offsets.start)
     }
 }
 
@@ -89,7 +95,7 @@ fn lengths_between(
         let header = BatchHeader::decode(window.get(pos, HEADER_LEN, 0)?).unwrap_or_default();
         let mut length = header.batch_length;
         let is_followed = (PREFIX_LEN as u64..left).contains(&length)
-            && BatchHeader::decode_checked(window.get(pos + length, HEADER_LEN, 0)?).is_ok();
+            && follows(&header, window.get(pos + length, HEADER_LEN, 0)?);
         if left < 2 * PREFIX_LEN as u64 {
             length = left;
         } else if length != left && !is_followed {
@@ -104,6 +110,15 @@ fn lengths_between(
         pos += length;
     }
     Ok(Some(lengths))
+}
+
+/// Whether `bytes` begin with the next header, which may be damaged too.
+fn follows(header: &BatchHeader, bytes: &[u8]) -> bool {
+    let is_next = |next: BatchHeader| {
+        let span = next.base_offset.wrapping_sub(header.base_offset);
+        next.partition_id == header.partition_id && (1..=MAX_SPAN.into()).contains(&span)
+    };
+    BatchHeader::decode_checked(bytes).is_ok() || BatchHeader::decode(bytes).is_ok_and(is_next)
 }
 
 /// Lost batches with no control entry between them.
@@ -139,12 +154,13 @@ struct Part {
 
 /// For each hole, its runs and whether their numbers are certain. `intact` has the base offsets of the segment's other batches.
 pub(super) fn count(
-    state: &GroupState,
+    files: &LogFiles<'_>,
     segment: DamagedSegment,
     records: &[IndexRecord],
     intact: &[u64],
     holes: &[LostBatches],
 ) -> Result<Vec<(Vec<Run>, bool)>, String> {
+    let state = files.state;
     let (base, first_index) = (segment.name.base_offset, segment.name.first_index);
     let controls = Vec::from_iter(state.controls.range(first_index..).map(|(index, _)| *index));
     let batches_before = |index: u64| {
@@ -175,6 +191,15 @@ pub(super) fn count(
             ));
         }
         (rest, from) = (later, (offset, all));
+    }
+    for part in rest
+        .iter_mut()
+        .filter(|part| !part.is_counted && !files.has_peers && state.producers)
+    {
+        let markers = holes[part.hole]
+            .most_of_length(marker_length())
+            .min(MOST_GUESSED_MARKERS);
+        part.run.batches = part.run.batches.max(part.run.span().min(markers + 1));
     }
     let committed = state.marks.committed.map_or(0, |pos| pos.index + 1);
     let intact = intact.len() as u64 - intact_before(from.0);

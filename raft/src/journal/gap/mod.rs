@@ -9,17 +9,20 @@
 
 mod count;
 mod markers;
+pub(crate) mod outcomes;
 
 use std::io;
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
 use std::sync::Arc;
 
-use imprint_proto::batch::{BatchHeader, StampedBatch};
-use imprint_proto::compaction::empty_batch_like;
+use imprint_proto::batch::{
+    BatchHeader, DOUBT_ORIGIN_US, Marker, PREFIX_LEN, STAND_IN_ORIGIN_US, StampedBatch,
+};
+use imprint_proto::compaction::{bare_batch_like, empty_batch_like};
 use imprint_proto::limits::{CEILING_MAX_BATCH_BYTES, DEFAULT_MAX_BATCH_BYTES};
 
-pub use markers::{LostMarker, MarkerOutcome};
+pub use outcomes::{Coordinator, Decision, LostMarker, MarkerOutcome};
 
 use super::SegmentName;
 use super::index::{IndexFile, IndexRecord, term_in};
@@ -32,19 +35,6 @@ use super::segment::Segment;
 use crate::disk::{ClusterMark, Disk, DiskFile, OpenMode, ignore_media_error};
 use crate::statelog::GroupState;
 use count::{LostBatches, Run};
-
-/// The origin timestamp of every stand-in. No Kafka record has it, since it is no whole millisecond.
-const STAND_IN_ORIGIN_US: u64 = 271;
-
-/// Whether the batch took the place of a lost one. It then differs from what digests and the state log remember.
-pub(crate) fn is_stand_in(batch: &StampedBatch) -> bool {
-    may_be_stand_in(batch.header()) && (batch.record_count() == 0 || batch.marker().is_some())
-}
-
-/// As far as the header tells. A native client can choose the same time.
-pub(crate) fn may_be_stand_in(header: &BatchHeader) -> bool {
-    (header.origin_timestamp, header.message_count) == (STAND_IN_ORIGIN_US, 1)
-}
 
 /// One damaged range of a segment, and its stand-ins.
 #[doc(hidden)]
@@ -60,12 +50,14 @@ pub struct Gap {
     pub changes_closed_length: bool,
     /// The transactions whose markers were, or may have been, in the gap.
     pub markers: Vec<LostMarker>,
+    /// Its last stand-in keeps the transactions that are open across it from committing, and has the producer table rebuilt.
+    pub is_in_doubt: bool,
     runs: Vec<Run>,
     /// `None` if the file has lost them.
     bytes: Option<u64>,
-    may_have_markers: bool,
-    aborts: Vec<markers::IndexedAbort>,
-    is_indexed: bool,
+    most_markers: u64,
+    /// Its empty stand-ins may be as short as any batch.
+    may_be_bare: bool,
     stamp_us: u64,
 }
 
@@ -87,6 +79,12 @@ pub(crate) struct LogFiles<'a> {
     pub dir: &'a Path,
     pub group: u64,
     pub state: &'a GroupState,
+    pub has_peers: bool,
+    /// The server time of the last batch before the segments, or 0.
+    pub trimmed_stamp_us: u64,
+    /// Every node reads the stand-ins of logical version 9.
+    pub has_version_9: bool,
+    pub coordinator: Coordinator<'a>,
 }
 
 /// What a scan of a damaged segment has found.
@@ -101,22 +99,25 @@ struct Remains {
 }
 
 impl LogFiles<'_> {
-    /// The gaps of these segments, in order, of which the first `given_up` will be left. Blocks; reads the segments, and the whole log
-    /// if a marker may be lost.
+    /// The first `given_up` gaps of these segments, with those that a transaction ties to them, and the number of later ones. Blocks;
+    /// reads the segments, and the whole log if a marker may be lost.
     pub fn plan_gaps(
         &self,
         segments: impl IntoIterator<Item = DamagedSegment>,
         given_up: usize,
-    ) -> io::Result<Vec<Gap>> {
+    ) -> io::Result<(Vec<Gap>, usize)> {
         let mut gaps = Vec::new();
         for segment in segments {
             gaps.extend(self.gaps_of(segment)?);
         }
-        self.find_lost_markers(&mut gaps, given_up)?;
+        let given_up = self.find_lost_markers(&mut gaps, given_up)?;
+        let later = gaps.split_off(given_up).len();
         for gap in &mut gaps {
+            gap.may_be_bare =
+                self.has_version_9 && gap.bytes.is_some_and(|bytes| bytes < gap.least_bytes());
             gap.changes_closed_length &= gap.bytes.is_none_or(|bytes| bytes < gap.least_bytes());
         }
-        Ok(gaps)
+        Ok((gaps, later))
     }
 
     fn gaps_of(&self, segment: DamagedSegment) -> io::Result<Vec<Gap>> {
@@ -143,7 +144,6 @@ impl LogFiles<'_> {
             let first_stamp = digest.map(|digest| digest.first_stamp_us);
             let first_stamp = first_stamp.or(records.first().map(|it| it.first_timestamp_us));
             let last_stamp = digest.map(|digest| digest.last_stamp_us);
-            let (aborts, is_indexed) = markers::indexed_aborts(&records, &lost.offsets);
             gaps.push(Gap {
                 segment: name,
                 offsets: lost.offsets.clone(),
@@ -153,17 +153,20 @@ impl LogFiles<'_> {
                 markers: Vec::new(),
                 runs: Vec::new(),
                 bytes: lost.bytes,
-                may_have_markers: lost.may_have_length(markers::length()) || !aborts.is_empty(),
-                aborts,
-                is_indexed,
+                is_in_doubt: false,
+                most_markers: lost.most_of_length(marker_length()),
+                may_be_bare: false,
                 stamp_us: self.stamp_of(name, &remains, hole, (first_stamp, last_stamp))?,
             });
             holes.push(lost);
         }
-        let counts = count::count(self.state, segment, &records, &remains.intact, &holes);
+        let counts = count::count(self, segment, &records, &remains.intact, &holes);
         let mut lost_before = 0;
         for (gap, (runs, is_counted)) in gaps.iter_mut().zip(counts.map_err(io::Error::other)?) {
             (gap.runs, gap.is_counted) = (runs, is_counted);
+            if is_counted {
+                gap.most_markers = gap.marker_slots();
+            }
             let intact = remains.intact.partition_point(|at| *at < gap.offsets.start);
             let controls = self.state.controls.range(name.first_index..);
             let controls = controls.take_while(|(_, control)| control.offset <= gap.offsets.start);
@@ -251,7 +254,8 @@ impl LogFiles<'_> {
                 ControlFlow::Continue(())
             })?;
         }
-        Ok(stamp_us.unwrap_or(0))
+        // A copy of a batch with the time 0 would get the present one.
+        Ok(stamp_us.unwrap_or(self.trimmed_stamp_us.max(1)))
     }
 
     /// Visits the intact batches of these segments, in order.
@@ -279,9 +283,16 @@ impl LogFiles<'_> {
     }
 }
 
-/// The length of an empty batch without padding.
-fn least_empty_bytes() -> u64 {
-    empty_batch_like(&BatchHeader::default(), 1).len()
+/// A marker with the place and the times of `like`.
+pub(crate) fn stamp_marker(marker: &Marker, like: &BatchHeader) -> StampedBatch {
+    let batch = marker.batch(like.partition_id, like.origin_timestamp);
+    let stamped = batch.and_then(|batch| batch.stamp(like.base_offset, like.base_timestamp).ok());
+    stamped.expect("the epoch and the offset are those of stored batches")
+}
+
+/// The length of every marker.
+fn marker_length() -> u64 {
+    stamp_marker(&Marker::abort(1, 0, 0), &BatchHeader::default()).len()
 }
 
 impl Gap {
@@ -290,47 +301,75 @@ impl Gap {
         self.runs.iter().map(|run| run.batches).sum()
     }
 
-    fn written_markers(&self) -> impl Iterator<Item = &LostMarker> {
-        let markers = self.markers.iter();
-        markers.filter(|marker| marker.outcome != MarkerOutcome::LeftOpen)
+    fn written_markers(&self) -> impl Iterator<Item = &Marker> {
+        self.markers.iter().flat_map(|marker| &marker.stand_in)
+    }
+
+    /// The length of an empty stand-in without padding.
+    fn least_empty_bytes(&self) -> u64 {
+        match self.may_be_bare {
+            true => PREFIX_LEN as u64,
+            false => empty_batch_like(&BatchHeader::default(), 1).len(),
+        }
     }
 
     fn least_bytes(&self) -> u64 {
         let markers = self.written_markers().count() as u64;
-        markers * markers::length() + (self.batches() - markers) * least_empty_bytes()
+        markers * marker_length() + (self.batches() - markers) * self.least_empty_bytes()
     }
 
-    /// How many markers fit. Each takes one offset, so it can't be the last stand-in of a run with more offsets than batches.
+    /// How many markers fit. Each takes one offset, so it can't be the last stand-in of a run with more offsets than batches. Nor can it
+    /// be padded.
     fn marker_slots(&self) -> u64 {
         let slots = |run: &Run| run.batches - u64::from(run.span() > run.batches);
-        self.runs.iter().map(slots).sum()
+        let (batches, length) = (self.batches(), marker_length());
+        let in_bytes = self
+            .bytes
+            .filter(|_| self.is_counted)
+            .map_or(batches, |bytes| match bytes > batches * length {
+                true => batches - 1,
+                false => {
+                    bytes.saturating_sub(batches * PREFIX_LEN as u64) / (length - PREFIX_LEN as u64)
+                }
+            });
+        self.runs
+            .iter()
+            .map(slots)
+            .sum::<u64>()
+            .min(in_bytes)
+            .min(self.most_markers)
     }
 
     /// The stand-ins, in order. The first ones get the padding: a segment's first batch is one that did not fit into the one before.
     pub(crate) fn stand_ins(&self, group: u64) -> impl Iterator<Item = StampedBatch> {
         let mut markers = self.written_markers();
         let mut padding = self.bytes.unwrap_or(0).saturating_sub(self.least_bytes());
-        let least = least_empty_bytes();
+        let least = self.least_empty_bytes();
         let most = padding.div_ceil(self.batches()) + least;
         let most = most.clamp(DEFAULT_MAX_BATCH_BYTES, CEILING_MAX_BATCH_BYTES);
         let spans = self.runs.iter().flat_map(Run::spans);
         spans.map(move |(base_offset, span)| {
-            if span == 1
-                && let Some(marker) = markers.next()
-            {
-                return marker.stand_in(group, base_offset, self.stamp_us);
-            }
-            let padded = padding.min(most - least);
-            padding -= padded;
-            let like = BatchHeader {
+            let casts_doubt = self.is_in_doubt && base_offset + u64::from(span) == self.offsets.end;
+            let mut like = BatchHeader {
                 partition_id: group,
                 base_offset,
                 base_timestamp: self.stamp_us,
-                origin_timestamp: STAND_IN_ORIGIN_US,
-                batch_length: least + padded,
+                origin_timestamp: if casts_doubt {
+                    DOUBT_ORIGIN_US
+                } else {
+                    STAND_IN_ORIGIN_US
+                },
                 ..BatchHeader::default()
             };
-            empty_batch_like(&like, span)
+            if span == 1
+                && let Some(marker) = markers.next()
+            {
+                return stamp_marker(marker, &like);
+            }
+            let padded = padding.min(most - least);
+            padding -= padded;
+            like.batch_length = least + padded;
+            bare_batch_like(&like, span)
         })
     }
 }

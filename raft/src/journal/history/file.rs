@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::error::Error;
 use std::io;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -17,8 +17,8 @@ use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::index::{FileIndex, TransactionalBatches};
-use super::{FileHash, FileHasher, FileRef, Row, StoredBlock};
-use crate::disk::{DiskFile, OpenMode, read_file, read_in_chunks};
+use super::{Catalog, FileHash, FileHasher, FileRef, Row, StoredBlock};
+use crate::disk::{Disk, DiskFile, OpenMode, read_file, read_in_chunks};
 use crate::journal::read::{READ_CHUNK_BYTES, verify_batch, whole_batches};
 use crate::journal::scan::reader::SegmentReader;
 use crate::journal::time_index::TimeBlocks;
@@ -259,27 +259,28 @@ impl Journal {
     /// # Errors
     /// `NotFound` if a file is missing, `InvalidData` if the index is damaged.
     pub fn read_row(&self, row: &Row) -> io::Result<RowReader> {
-        let (disk, dir) = (self.io.disk.as_ref(), self.history_dir());
-        let index = read_file(disk, &dir.join(row.index_name()))?;
-        self.read_row_with(row, FileIndex::decode(row, index.into())?)
+        self.read_row_with(
+            row,
+            read_index(self.io.disk.as_ref(), &self.history_dir(), row)?,
+        )
     }
 
     /// The reader takes only the aborted transactions from `index`.
     pub(super) fn read_row_with(&self, row: &Row, index: FileIndex) -> io::Result<RowReader> {
         let (disk, dir) = (self.io.disk.as_ref(), self.history_dir());
-        Ok(RowReader {
+        RowReader::with_index(
+            disk,
+            &dir,
+            (self.group, &self.catalog()),
+            row,
             index,
-            file: disk.open(&dir.join(row.segment_name()), OpenMode::Read)?,
-            is_compressed: self.catalog().expansion(row.segment.hash).is_some(),
-            group: self.group,
-            next: BatchStart::first_of(row),
-            row: row.clone(),
-            check: Some(self.hashed_files.check_for(row)),
-            headers: 0,
-            hashed: self.hashed_files.clone(),
-            batches: VecDeque::new(),
-        })
+            self.hashed_files.clone(),
+        )
     }
+}
+
+fn read_index(disk: &dyn Disk, dir: &Path, row: &Row) -> io::Result<FileIndex> {
+    FileIndex::decode(row, read_file(disk, &dir.join(row.index_name()))?.into())
 }
 
 /// Where a batch of a plain history file begins, or a block of a compressed one.
@@ -443,6 +444,45 @@ pub struct RowReader {
 }
 
 impl RowReader {
+    /// As [`Journal::read_row`], in the history directory of a replica that is not open.
+    pub(crate) fn open(
+        disk: &dyn Disk,
+        dir: &Path,
+        of: (u64, &Catalog),
+        row: &Row,
+    ) -> io::Result<Self> {
+        Self::with_index(
+            disk,
+            dir,
+            of,
+            row,
+            read_index(disk, dir, row)?,
+            HashedFiles::default(),
+        )
+    }
+
+    fn with_index(
+        disk: &dyn Disk,
+        dir: &Path,
+        (group, catalog): (u64, &Catalog),
+        row: &Row,
+        index: FileIndex,
+        hashed: HashedFiles,
+    ) -> io::Result<Self> {
+        Ok(Self {
+            index,
+            file: disk.open(&dir.join(row.segment_name()), OpenMode::Read)?,
+            is_compressed: catalog.expansion(row.segment.hash).is_some(),
+            group,
+            next: BatchStart::first_of(row),
+            row: row.clone(),
+            check: Some(hashed.check_for(row)),
+            headers: 0,
+            hashed,
+            batches: VecDeque::new(),
+        })
+    }
+
     /// The aborted transactions that have a data batch in the file.
     pub fn aborted(&self) -> &[AbortedRange] {
         &self.index.aborted

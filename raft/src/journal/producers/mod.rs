@@ -54,9 +54,9 @@ use bytes::Bytes;
 use imprint_proto::batch::{AdmittedBatch, ProducerStamp, StampedBatch};
 
 pub(crate) use forget::forget_entry;
-pub(crate) use persist::FILE_NAME;
 pub(super) use persist::PersistState;
 pub use persist::SpareTables;
+pub(crate) use persist::{FILE_NAME, OUTDATED_FILE};
 pub use table::{ProducerRefusal, StoredBefore};
 
 use super::{ControlKind, LogPos, VoidOutcome};
@@ -119,6 +119,10 @@ impl ProducerTable {
 
     /// Records an appended batch, if it is from an idempotent producer.
     pub fn record(&mut self, index: u64, batch: &StampedBatch) {
+        // A stand-in has the place of a committed batch.
+        if batch.casts_doubt() {
+            self.committed.doubted_below = self.committed.doubted_below.max(batch.base_offset());
+        }
         if let Some(sent) = ProducedBatch::of(batch) {
             self.push_uncommitted(index, sent);
         }

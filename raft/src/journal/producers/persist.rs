@@ -27,6 +27,8 @@ use imprint_proto::batch::AdmittedBatch;
 
 /// The file's name in a group's directory.
 pub(crate) const FILE_NAME: &str = "producers";
+/// An empty file beside it: the saved tables may contradict a gap.
+pub(crate) const OUTDATED_FILE: &str = "outdated-producers";
 
 /// Bytes appended between saves of the table, which is what a start after a crash replays: [`APPENDED_BYTES_PER_SAVED_BYTE`] times
 /// the table's size, within these limits.
@@ -143,6 +145,11 @@ impl Journal {
     /// until the journal is reopened or installs a snapshot.
     pub fn lacks_producers(&self) -> bool {
         self.inner.lock().producer_persistence.is_incomplete
+    }
+
+    /// Has the replica reopened.
+    pub(in crate::journal) fn note_outdated_producers(&self) {
+        self.inner.lock().producer_persistence.is_incomplete = true;
     }
 
     /// The table for a snapshot that covers the log up to `applied`; empty if no producer ever wrote.

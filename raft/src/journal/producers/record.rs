@@ -15,7 +15,7 @@ use crate::journal::LogPos;
 imprint_proto::envelope! {
     /// A Raft group's producer table, as of one committed entry.
     #[derive(Debug, Clone, PartialEq, Eq)]
-    pub(crate) struct ProducerTableRecord: version 4, compat 0 {
+    pub(crate) struct ProducerTableRecord: version 5, compat 0 {
         group: u64,
         /// Term and index of the last entry that the table covers.
         term: u64,
@@ -41,6 +41,9 @@ imprint_proto::envelope! {
         /// From the last limit entry. 0: none, as in every log until the feature `capacity` is active.
         #[since(4)]
         max_producers: u32 = 0,
+        /// The offset of the last gap in doubt. 0: none, as in every log before logical version 9.
+        #[since(5)]
+        doubted_below: u64 = 0,
     }
 }
 
@@ -119,6 +122,7 @@ pub(super) fn encode(group: u64, cluster: ClusterMark, table: &CommittedProducer
         markers_end: table.last_marker_end_offset,
         aborts_end: table.last_abort_end_offset,
         max_producers: table.limit().0.map_or(0, NonZeroU32::get),
+        doubted_below: table.doubted_below,
     })
 }
 
@@ -176,6 +180,7 @@ pub(super) fn decode(
     let mut table = table.ok_or(TableError::Contradiction)?;
     (table.last_marker_end_offset, table.last_abort_end_offset) =
         (record.markers_end, record.aborts_end);
+    table.doubted_below = record.doubted_below;
     Ok(table)
 }
 

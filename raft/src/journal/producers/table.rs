@@ -258,6 +258,8 @@ pub(super) struct CommittedProducers {
     pub last_marker_end_offset: u64,
     /// The offset after the last marker that aborted messages in this partition; 0 if there is none.
     pub last_abort_end_offset: u64,
+    /// A transaction that began below this offset and is still open may have lost its marker in a gap.
+    pub doubted_below: u64,
     estimated_bytes: usize,
     /// The clock for expiry: the sum of the time between batches, each step capped at [`MAX_CLOCK_STEP_US`].
     pub expiry_clock_us: u64,

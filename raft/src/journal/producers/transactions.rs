@@ -7,7 +7,7 @@
 //! * a marker when no earlier one is remembered, which otherwise might end a later transaction. If one is remembered, its
 //!   number decides.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use imprint_proto::batch::{AdmittedBatch, Marker, ProducerStamp, Ticket};
@@ -97,6 +97,8 @@ pub struct ProducerState {
     pub coordinator_term: Option<u64>,
     /// The first offset of the producer's open transaction.
     pub transaction_start: Option<u64>,
+    /// That transaction is open across a gap in doubt, so it can only abort.
+    pub is_in_doubt: bool,
 }
 
 /// What the file `producers` says about transactions.
@@ -104,8 +106,10 @@ pub struct ProducerState {
 pub(in crate::journal) struct SavedTransactions {
     /// The table covers at least the offsets below this one.
     pub end_offset: u64,
-    /// The first offsets of the open transactions.
-    pub open: BTreeSet<u64>,
+    /// By producer, the first offsets of the open transactions.
+    pub open: BTreeMap<u64, u64>,
+    /// Each producer with the offset of its last marker.
+    pub last_markers: Vec<(u64, u64)>,
     /// The offset after the last abort marker.
     pub last_abort_end: u64,
 }
@@ -118,7 +122,15 @@ impl SavedTransactions {
         let ends = table.iter().map(|(_, producer)| producer.last_offset() + 1);
         Self {
             end_offset: ends.fold(table.last_marker_end_offset, u64::max),
-            open: table.open_transactions.keys().copied().collect(),
+            open: table
+                .open_transactions
+                .iter()
+                .map(|(first, id)| (*id, *first))
+                .collect(),
+            last_markers: table
+                .iter()
+                .filter_map(|(id, it)| Some((*id, it.transactions.last_marker?.offset)))
+                .collect(),
             last_abort_end: table.last_abort_end_offset,
         }
     }
@@ -148,6 +160,10 @@ impl ProducerTable {
         self.latest_state_of(producer_id)
             .map(|known| known.transactions)
             .unwrap_or_default()
+    }
+
+    fn is_in_doubt(&self, open: Option<u64>) -> bool {
+        open.is_some_and(|first| first < self.committed.doubted_below)
     }
 
     /// The first offsets of the open transactions whose producers have uncommitted batches.
@@ -235,7 +251,11 @@ impl ProducerTable {
         match (batch.is_transactional(), open) {
             (false, None) => Ok(()),
             (false, Some(_)) => Err(TransactionRefusal::NotTransactional),
-            (true, Some(known)) if known.epoch == stamp.epoch => Ok(()),
+            (true, Some(known))
+                if known.epoch == stamp.epoch && !self.is_in_doubt(known.transactions.open) =>
+            {
+                Ok(())
+            }
             (true, Some(_)) => Err(TransactionRefusal::Unconfirmed),
             (true, None) if self.open_transaction_count() >= self.max_open_transactions() => {
                 Err(TransactionRefusal::TooManyOpen)
@@ -268,6 +288,8 @@ impl ProducerTable {
             .oldest_open_transaction_except(open)
             .unwrap_or(offset.saturating_add(1));
         marker.first_offset = open.unwrap_or(offset);
+        // It may be a later transaction's commit.
+        marker.committed &= !self.is_in_doubt(open);
         let batch = marker.batch(proposed.partition_id(), proposed.header().origin_timestamp);
         batch.ok_or_else(|| TransactionRefusal::Unconfirmed.into())
     }
@@ -329,6 +351,7 @@ impl ProducerTable {
                 last_batch_offset: producer.last_offset(),
                 coordinator_term: marker.map(|marker| marker.coordinator_term),
                 transaction_start: producer.transactions.open,
+                is_in_doubt: self.is_in_doubt(producer.transactions.open),
             }
         });
         states.collect()

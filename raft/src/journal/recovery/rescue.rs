@@ -390,6 +390,15 @@ impl Rescue {
     /// Truncates the log at `offset`, which must be the end of a verified batch, and quarantines the removed bytes. They may
     /// include acknowledged messages, so call this only with the leader's permission. Blocks.
     pub fn cut_tail(self, offset: u64) -> Result<(), RescueError> {
+        self.cut_tail_as(offset, QuarantineReason::TruncatedByLeader)
+    }
+
+    /// As [`Rescue::cut_tail`], for entries that an operator has given up.
+    pub(crate) fn give_up_tail(self, offset: u64) -> Result<(), RescueError> {
+        self.cut_tail_as(offset, QuarantineReason::AbandonedByOperator)
+    }
+
+    fn cut_tail_as(self, offset: u64, if_committed: QuarantineReason) -> Result<(), RescueError> {
         let first = self.segments.first();
         let mut index = first.map_or(0, |segment| segment.name.first_index);
         let mut byte = 0;
@@ -414,7 +423,7 @@ impl Rescue {
             return Err(RescueError::Purged { offset, purged });
         }
         let reason = match self.group_state.marks.committed {
-            Some(committed) if committed.index >= index => QuarantineReason::TruncatedByLeader,
+            Some(committed) if committed.index >= index => if_committed,
             _ => QuarantineReason::Uncommitted,
         };
         self.quarantine_tail(reason, offset, byte)?;

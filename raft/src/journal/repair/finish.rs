@@ -95,6 +95,7 @@ impl Mend {
         let kept_from = self.old_tail_of_active();
         let mut proved = self.verify_outputs()?;
         self.compare_with_digests(&mut proved)?;
+        self.outdate_producers()?;
         match self.journal.clone() {
             None => {
                 let mended = proved.first().zip(kept_from);

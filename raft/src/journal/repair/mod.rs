@@ -34,7 +34,6 @@ use std::sync::Arc;
 
 use imprint_proto::batch::{BatchError, StampedBatch};
 
-use super::gap::is_stand_in;
 use super::integrity::damage::{BadRange, DamageKind, Sidecar};
 use super::scan::survey::{GoodRun, Piece, ScanTarget, scan_segment};
 use super::segment::SegmentName;
@@ -188,6 +187,8 @@ pub struct Mend {
     old_file_position: u64,
     last_written: Written,
     has_stand_in: bool,
+    /// A fetched stand-in may contradict the producer table.
+    casts_doubt: bool,
     /// Whether the last offered batch had the right position, but an earlier timestamp than the batch before it, after some
     /// were copied from the old file.
     has_timestamp_conflict: bool,
@@ -224,6 +225,7 @@ impl Mend {
             old_file_position: 0,
             last_written: Written::Copied,
             has_stand_in: false,
+            casts_doubt: false,
             has_timestamp_conflict: false,
             journal,
             plan,
@@ -372,10 +374,11 @@ impl Mend {
             self.begin_output(pos)?;
         }
         self.write(pos, &batch)?;
-        self.last_written = match is_stand_in(&batch) {
+        self.last_written = match batch.is_stand_in() {
             true => Written::StandIn,
             false => Written::Fetched,
         };
+        self.casts_doubt |= batch.casts_doubt();
         self.fetched_batches += 1;
         self.fetched_bytes += batch.len();
         self.copy_valid_ranges()?;
@@ -428,7 +431,7 @@ impl Mend {
             out.file.write_all_at(&[header, blob], out.len)?;
             out.len += batch.len();
         }
-        self.has_stand_in |= is_stand_in(batch);
+        self.has_stand_in |= batch.is_stand_in();
         self.validator.advance(pos, batch);
         Ok(())
     }

@@ -94,6 +94,7 @@ impl Mend {
         let file = self.verify_outputs()?.pop();
         let file = file.ok_or(MendError::NotWhole(base))?;
         self.copy_old_tail(&file.output, from)?;
+        self.outdate_producers()?;
         let moved = |byte: u64| byte.max(from) - from + file.output.len;
         let next_offset = self.validator.next_offset;
         let left = self.damaged_ranges.iter();

@@ -3,7 +3,9 @@
 use std::io;
 
 use super::{Mend, MendError, RangeEnd, RepairBatch};
+use crate::disk::replace_file;
 use crate::journal::gap::{DamagedSegment, Gap, LogFiles};
+use crate::journal::producers::OUTDATED_FILE;
 use crate::owner::ReplicaOwner;
 use crate::statelog::ControlKind;
 
@@ -31,6 +33,21 @@ impl Mend {
         Ok(())
     }
 
+    /// Has the next start rebuild the producer table from the log, if that is about to get a gap in doubt.
+    pub(super) fn outdate_producers(&self) -> io::Result<()> {
+        if self.casts_doubt {
+            replace_file(
+                self.plan.disk.as_ref(),
+                &self.plan.dir.join(OUTDATED_FILE),
+                &[],
+            )?;
+            self.journal
+                .iter()
+                .for_each(|journal| journal.note_outdated_producers());
+        }
+        Ok(())
+    }
+
     /// Leaves a gap for each wanted range that is trimmed, up to the first that is not. Nobody can read those offsets anyway. Blocks.
     pub(crate) fn pass_trimmed(&mut self, owner: &ReplicaOwner) -> Result<(), MendError> {
         let state = owner.state().unwrap_or_default();
@@ -53,6 +70,10 @@ impl Mend {
             dir: &self.plan.dir,
             group: self.validator.group,
             state: &state,
+            has_peers: false,
+            trimmed_stamp_us: 0,
+            has_version_9: false,
+            coordinator: &|_| None,
         };
         let segment = DamagedSegment {
             name,
@@ -60,10 +81,10 @@ impl Mend {
             range_end: self.validator.range_end,
             reuses_old_batches: self.plan.reuses_old_batches,
         };
-        let gaps = files.plan_gaps([segment], usize::MAX)?;
+        let (gaps, _) = files.plan_gaps([segment], usize::MAX)?;
         let mut harmless = gaps
             .iter()
-            .take_while(|gap| gap.is_counted && gap.offsets.end <= trimmed);
+            .take_while(|gap| gap.is_counted && !gap.is_in_doubt && gap.offsets.end <= trimmed);
         harmless.try_for_each(|gap| self.leave_gap(gap))
     }
 }

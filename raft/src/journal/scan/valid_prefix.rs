@@ -8,7 +8,6 @@ use imprint_proto::batch::{BatchHeader, BatchPrefix, HEADER_LEN, StampedBatch, w
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::disk::{DiskFile, ReadAheadBuffer};
-use crate::journal::gap::may_be_stand_in;
 use crate::journal::index::SegmentIndex;
 use crate::journal::integrity::damage::{BadRange, DamageKind};
 use crate::journal::position_resolver::batch_index_at;
@@ -156,7 +155,7 @@ pub fn walk_log(
         if header.base_offset < synced && prefix.next_offset() >= synced {
             let found = hash_of_header(&header.encode());
             foreign = kept.marks.last_header.is_some_and(|hash| hash != found)
-                && !may_be_stand_in(header);
+                && !header.may_be_stand_in();
         }
         batch_index_at(&kept.controls, from, header.base_offset)
     })?;
@@ -271,6 +270,15 @@ fn is_corrupted_after_write(
     let Ok(header) = BatchHeader::decode(front) else {
         return Ok(false);
     };
+    // A flipped bit in the zeros after the last batch.
+    if front[..HEADER_LEN]
+        .iter()
+        .filter(|byte| **byte != 0)
+        .count()
+        == 1
+    {
+        return Ok(false);
+    }
     // If either field matches, this was a batch of this log at this position.
     let is_own = header.partition_id == group || header.base_offset == walked.next_offset;
     let (len, has_length) = match BatchHeader::decode_checked(front) {

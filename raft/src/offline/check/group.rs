@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use super::{Checker, Failed, Fix, Item, Range, Verdict};
+use crate::consensus::repair::cut::FENCE_FILE;
 use crate::journal::history::{self, Row};
 use crate::journal::integrity::damage::{BadRange, DamageMap, Sidecar};
 use crate::journal::recovery::Recovery;
@@ -134,14 +135,19 @@ impl Checker<'_> {
         self.begun_cut(&known);
         self.snapshots(&known, &names.snapshots);
         self.producers(&known, names.producers);
-        // Its records are checked when they are used.
-        let is_other = |name: &&String| *name != history::KAFKA_BYTES_FILE;
+        let checked_when_used = [
+            history::KAFKA_BYTES_FILE,
+            producers::OUTDATED_FILE,
+            FENCE_FILE,
+        ];
+        let is_other = |name: &&String| !checked_when_used.contains(&name.as_str());
         for name in names.other.iter().filter(is_other) {
             let path = dir.join(name);
             match name.strip_suffix(".new") {
                 Some(of)
                     if SNAPSHOTS.contains(&of)
-                        || [producers::FILE_NAME, history::KAFKA_BYTES_FILE].contains(&of) =>
+                        || of == producers::FILE_NAME
+                        || checked_when_used.contains(&of) =>
                 {
                     self.unfinished(Some(group), &path)
                 }

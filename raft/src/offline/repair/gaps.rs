@@ -8,12 +8,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-pub use crate::journal::gap::{Gap, LostMarker, MarkerOutcome};
+pub use crate::journal::gap::outcomes::Piece;
+pub use crate::journal::gap::{Coordinator, Decision, Gap, LostMarker, MarkerOutcome};
 
 use super::give_up::{
-    GiveUpError, RECOVER_FIRST, check_above_history, forget_producers, replayed_state,
+    GiveUpError, RECOVER_FIRST, check_above_history, history_end, replayed_state,
 };
-use crate::consensus::snapshot::{NEWEST_FILE_NAME, PREVIOUS_FILE_NAME};
+use crate::consensus::snapshot::{
+    NEWEST_FILE_NAME, PREVIOUS_FILE_NAME, forget_outdated_producers, forget_producers,
+};
 use crate::consensus::types::log_pos;
 use crate::datadir::identity;
 use crate::disk::{ClusterMark, Disk, Io, OpenMode, ignore_media_error, remove_if_there};
@@ -49,6 +52,25 @@ pub struct Gaps {
     state: GroupState,
 }
 
+/// What the node knows about a Raft group besides its files.
+#[derive(Clone, Copy)]
+pub struct Known<'a> {
+    /// The log is a state machine's.
+    pub keeps_state: bool,
+    pub has_version_9: bool,
+    pub coordinator: Coordinator<'a>,
+}
+
+impl Default for Known<'_> {
+    fn default() -> Self {
+        Self {
+            keeps_state: false,
+            has_version_9: true,
+            coordinator: &|_| None,
+        }
+    }
+}
+
 /// Why a log can only be truncated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NoGap {
@@ -61,12 +83,12 @@ pub enum NoGap {
 }
 
 impl Gaps {
-    /// Plans the gaps for the damage in `report`. `keeps_state`: the log is a state machine's. Changes nothing.
+    /// Plans the gaps for the damage in `report`. Changes nothing.
     pub fn plan(
         disk: &dyn Disk,
         place: &Place,
         report: &Report,
-        (group, keeps_state): (u64, bool),
+        (group, known): (u64, Known<'_>),
     ) -> Result<Result<Self, NoGap>, GiveUpError> {
         let (dir, state) = (
             group_dir(&place.data, group),
@@ -84,22 +106,31 @@ impl Gaps {
         }
         let cluster = identity::load(disk, &place.data).ok().flatten();
         let cluster = cluster.and_then(|identity| identity.cluster_id);
+        let has_peers = !replica::is_only_replica(&state);
+        let snapshot = replica::snapshot(disk, &dir, group);
         let files = LogFiles {
             disk,
             cluster: cluster.map(ClusterMark::of).unwrap_or_default(),
             dir: &dir,
             group,
             state: &state,
+            has_peers,
+            trimmed_stamp_us: snapshot.as_ref().map_or(0, |it| it.last_timestamp_us),
+            has_version_9: known.has_version_9,
+            coordinator: known.coordinator,
         };
         let damaged = report.of(Verdict::Damaged);
         let damaged = damaged.filter(|item| item.group == Some(group) && item.area != HISTORY_DIR);
-        let segments = damaged_segments(&files, damaged).map_err(wrap)?;
-        let has_peers = !replica::is_only_replica(&state);
+        let mut segments = damaged_segments(&files, damaged).map_err(wrap)?;
+        // A segment that history holds is about to be deleted, and must not keep later ones from being given up.
+        let history_end = history_end(disk, &dir, group).map_err(wrap)?;
+        if segments.values().any(|it| it.end_offset > history_end) {
+            segments.retain(|_, it| it.end_offset > history_end);
+        }
         let given_up = if has_peers { 1 } else { usize::MAX };
-        let mut gaps = files
+        let (gaps, later_ranges) = files
             .plan_gaps(segments.values().copied(), given_up)
             .map_err(wrap)?;
-        let later = gaps.split_off(gaps.len().min(given_up));
         let (Some(first), Some(last)) = (gaps.first(), gaps.last()) else {
             return Ok(Err(NoGap::NoRange));
         };
@@ -110,18 +141,26 @@ impl Gaps {
             first.offsets.start.max(state.start_offset),
         )
         .map_err(wrap)?;
-        let snapshot = replica::snapshot(disk, &dir, group);
         let snapshot = snapshot.filter(|snapshot| !snapshot.machine_state.is_empty());
         let covered = snapshot.as_ref().map_or(0, |snapshot| snapshot.next_offset);
-        // Another replica may have an older snapshot, and would replay the gap.
-        let is_covered =
-            !has_peers && last.offsets.end <= covered && gaps.iter().all(|gap| gap.is_counted);
-        if (keeps_state || snapshot.is_some()) && !is_covered {
+        // Another replica may have an older snapshot. Before logical version 9 it would replay the gap.
+        let unneeded = match has_peers {
+            true if known.has_version_9 => state.start_offset.min(covered),
+            true => 0,
+            false => covered,
+        };
+        let is_covered = last.offsets.end <= unneeded && gaps.iter().all(|gap| gap.is_counted);
+        if (known.keeps_state || snapshot.is_some()) && !is_covered {
             return Ok(Err(NoGap::StateMachine));
+        }
+        if !known.has_version_9 && gaps.iter().any(|gap| gap.is_in_doubt) {
+            return Err(GiveUpError::NeedsVersion9(
+                "a transaction's outcome is lost, and aborting it",
+            ));
         }
         Ok(Ok(Self {
             group,
-            later_ranges: later.len(),
+            later_ranges,
             needed_from: state.start_offset.max(covered),
             has_peers,
             segments,
@@ -168,6 +207,7 @@ impl Gaps {
             let left = self.leave_in_segment(&io.disk, dir.clone(), gaps);
             left.map_err(|error| wrap(io::Error::other(error)))?;
         }
+        forget_outdated_producers(disk, &dir).map_err(wrap)?;
         // An earlier release would take a stand-in for the last synced batch as a sign of a foreign segment.
         let synced = self.state.marks.synced_offset;
         if self

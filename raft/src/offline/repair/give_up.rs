@@ -6,17 +6,22 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
+use imprint_proto::batch::AdmittedBatch;
+
 use super::super::check::{Place, Report, STATE, Verdict, kept_state};
 use super::super::segment::{Piece, SegmentReader};
 use super::recover;
-use crate::consensus::snapshot::strip_producer_tables;
-use crate::disk::{ClusterMark, Disk, Io, OpenMode, remove_if_there};
+use crate::consensus::repair::cut::FENCE_FILE;
+use crate::consensus::snapshot::forget_producers;
+use crate::disk::{ClusterMark, Disk, Io, OpenMode, replace_file};
 use crate::journal::history::{ManifestCopies, newest_copy};
 use crate::journal::integrity::damage::Sidecar;
 use crate::journal::position_resolver::batch_index_at;
 use crate::journal::quarantine::{Quarantine, QuarantineReason};
 use crate::journal::scan::valid_prefix::walk_below;
-use crate::journal::{OpenError, SegmentName, group_dir, producers};
+use crate::journal::{ControlKind, OpenError, SegmentName, group_dir};
+use crate::offline::replica;
 use crate::owner::HISTORY_DIR;
 use crate::statelog::wal::replay::preview;
 use crate::statelog::{GroupState, PendingCut, Presence, Record, StateLog, StateLogError};
@@ -38,6 +43,8 @@ pub struct Loss {
     pub cut: Option<(SegmentName, u64)>,
     /// Segments that go as a whole.
     pub segments: Vec<SegmentName>,
+    /// The last change of the Raft group's members, if it is among the lost entries.
+    pub membership: Option<Bytes>,
 }
 
 /// Why an end can't be given up.
@@ -49,6 +56,16 @@ pub enum GiveUpError {
     /// The state log knows nothing of it, or can't be read.
     #[error("Raft group {0} is not in the state log")]
     Unknown(u64),
+    /// It may be an internal topic's, whose log needs a fence.
+    #[error(
+        "this node's copy of the controller does not know the topic of Raft group {0}. Start the node, so that it catches up; if Raft group 0 is damaged too, repair that first"
+    )]
+    UnknownTopic(u64),
+    /// The truncated controller would refuse it.
+    #[error(
+        "this node joined the cluster after the controller's damaged entry: give it up on one that was a member by then"
+    )]
+    JoinedLater,
     /// The damage is at the front of the log.
     #[error(
         "Raft group {group} lacks its first offsets, {from}..{to}: truncating there would give up the whole log"
@@ -73,6 +90,11 @@ pub enum GiveUpError {
         /// First offset that never was.
         to: u64,
     },
+    /// An earlier release would not understand the result.
+    #[error(
+        "{0} needs logical version 9: start all nodes on this release, and wait until `imprint cluster features` shows it"
+    )]
+    NeedsVersion9(&'static str),
     /// The state log.
     #[error(transparent)]
     State(#[from] StateLogError),
@@ -145,7 +167,13 @@ pub fn loss(
         }
         None => gone.first().map_or(0, |name| name.first_index),
     };
+    let mut lost_controls = kept.controls.range(from_index..).rev();
+    let membership = lost_controls.find_map(|(_, control)| match &control.kind {
+        ControlKind::Membership(bytes) => Some(bytes.clone()),
+        _ => None,
+    });
     Ok(Loss {
+        membership,
         group,
         from_offset,
         to_offset,
@@ -193,16 +221,17 @@ pub(super) fn check_above_history(
     group: u64,
     offset: u64,
 ) -> io::Result<()> {
-    let found = ManifestCopies::new(disk, dir, group, ClusterMark::default()).read()?;
-    match newest_copy(&found)
-        .map(|manifest| manifest.end())
-        .filter(|end| offset < *end)
-    {
-        Some(end) => Err(io::Error::other(format!(
-            "the damage at offset {offset} is below the history end {end}, where the log can't be truncated"
+    match history_end(disk, dir, group)? {
+        end if offset < end => Err(io::Error::other(format!(
+            "the damage at offset {offset} is below the history end {end}, where the log can't be truncated. Start the node, which deletes that segment"
         ))),
-        None => Ok(()),
+        _ => Ok(()),
     }
+}
+
+pub(super) fn history_end(disk: &dyn Disk, dir: &Path, group: u64) -> io::Result<u64> {
+    let found = ManifestCopies::new(disk, dir, group, ClusterMark::default()).read()?;
+    Ok(newest_copy(&found).map_or(0, |manifest| manifest.end()))
 }
 
 /// The offset after the last good batch of the last segment.
@@ -217,6 +246,20 @@ fn end_of(disk: &dyn Disk, dir: &Path, group: u64, last: Option<&SegmentName>) -
         }
     }
     Ok(end)
+}
+
+/// Leaves the fence that must follow the cut of a state machine's log. Call it before [`give_up`].
+pub fn leave_fence(io: &Io, place: &Place, loss: &Loss, fence: AdmittedBatch) -> io::Result<()> {
+    let (disk, dir) = (io.disk.as_ref(), group_dir(&place.data, loss.group));
+    let covered = replica::snapshot(disk, &dir, loss.group).map_or(0, |it| it.next_offset);
+    let fence = fence.stamp(loss.from_offset.max(covered), io.clock.now_micros());
+    let fence = fence.map_err(|(error, _)| io::Error::other(error))?;
+    let membership = loss.membership.as_deref().unwrap_or_default();
+    replace_file(
+        disk,
+        &dir.join(FENCE_FILE),
+        &[&fence.to_contiguous(), membership],
+    )
 }
 
 /// Gives up what `loss` says. The caller holds the directory's lock and has asked.
@@ -276,11 +319,4 @@ fn set_aside(disk: &dyn Disk, dir: &Path, loss: &Loss) -> io::Result<()> {
         Sidecar::remove_all(disk, &path)?;
     }
     forget_producers(disk, dir)
-}
-
-/// Removes the saved producer tables, which name entries by Raft indexes that no longer hold. A start rebuilds the table.
-pub(super) fn forget_producers(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    remove_if_there(disk, &dir.join(producers::FILE_NAME))?;
-    strip_producer_tables(disk, dir)?;
-    disk.sync_dir(dir)
 }

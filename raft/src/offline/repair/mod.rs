@@ -16,8 +16,8 @@ use std::sync::Arc;
 use fill::Act;
 pub use fill::{Source, SourceError};
 #[doc(hidden)]
-pub use gaps::{Gap, Gaps, LostMarker, MarkerOutcome, NoGap};
-pub use give_up::{GiveUpError, Loss, give_up, loss};
+pub use gaps::{Coordinator, Decision, Gap, Gaps, Known, LostMarker, MarkerOutcome, NoGap, Piece};
+pub use give_up::{GiveUpError, Loss, give_up, leave_fence, loss};
 
 use super::check::{Fix, Place, Report, STATE, Verdict, group_id};
 use super::kind::history_hash;

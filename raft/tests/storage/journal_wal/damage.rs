@@ -222,7 +222,7 @@ fn nothing_is_given_up_unless_the_segments_are_known_to_have_the_logs_writes() {
             fail(&disk, call, extension, io::ErrorKind::Other);
         }
         let (place, report) = (check::locate(&disk, &data()).unwrap(), check_offline(&disk));
-        let as_gaps = Gaps::plan(&disk, &place, &report, (1, false)).unwrap_err();
+        let as_gaps = Gaps::plan(&disk, &place, &report, (1, Default::default())).unwrap_err();
         for error in [
             as_gaps,
             repair::loss(&disk, &place, &report, 1).unwrap_err(),

@@ -9,6 +9,7 @@ use crate::journal_support::draw::number;
 use crate::journal_support::names::{Name, any_name, renamed};
 use crate::journal_support::positions;
 use crate::journal_support::recovery::put;
+use imprint_proto::batch::split_batches;
 
 /// What is done to one file, which is chosen among the segments, or a second one.
 #[derive(Debug, Clone)]
@@ -178,5 +179,22 @@ proptest! {
         let left = look(&disk);
         prop_assert!(!left.is_damaged(), "left: {}\n{failed:?}\nat first: {}", brief(&left), brief(&report));
         prop_assert!(entries(&disk, &data()) == whole, "{}", brief(&report));
+    }
+}
+
+#[test]
+fn a_flipped_bit_after_the_last_batch_needs_no_copy() {
+    let last = segments(&written(), &data()).pop().unwrap();
+    for at in 0..64 {
+        let disk = harmed(&[]);
+        let batches = split_batches(disk.contents(&last).unwrap().into()).map_while(Result::ok);
+        let end: usize = batches.map(|batch| batch.len()).sum();
+        let flip = |bytes: &mut Vec<u8>| {
+            bytes.resize(bytes.len().max(end + 4096), 0);
+            bytes[end + at] ^= 1;
+        };
+        disk.rewrite(&last, flip).unwrap();
+        fix(&disk, None);
+        assert!(!look(&disk).is_damaged(), "{at}: {}", brief(&look(&disk)));
     }
 }

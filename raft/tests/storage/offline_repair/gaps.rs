@@ -32,7 +32,7 @@ fn batch_of(entry: &StoredEntry) -> Option<&StampedBatch> {
 }
 
 fn plan(disk: &SimDisk) -> Gaps {
-    let planned = Gaps::plan(disk, &place(), &look(disk), (GROUP, false));
+    let planned = Gaps::plan(disk, &place(), &look(disk), (GROUP, Default::default()));
     planned.unwrap().unwrap()
 }
 
@@ -145,7 +145,7 @@ fn nothing_is_given_up_if_the_last_segment_fails_to_open_for_a_moment() {
         let fails = call == Call::Open && path == last && !has_failed.swap(true, Ordering::Relaxed);
         fails.then(|| std::io::Error::other("too many open files"))
     })));
-    let error = Gaps::plan(&disk, &place(), &report, (GROUP, false)).unwrap_err();
+    let error = Gaps::plan(&disk, &place(), &report, (GROUP, Default::default())).unwrap_err();
     assert!(format!("{error:?}").contains("too many open files"));
     assert_eq!(plan(&disk).gaps.len(), 1);
 }
@@ -350,7 +350,7 @@ fn a_transaction_keeps_its_outcome_without_its_marker_or_else_is_aborted() {
                 gaps[0]
                     .markers
                     .iter()
-                    .map(|it| (it.first_offset, it.outcome))
+                    .map(|it| (it.offsets.start, it.outcome))
             ),
             [(0, outcome)]
         );

@@ -14,6 +14,7 @@ use imprint_raft::{
     journal::{StampedRead, history::TransactionalBatches},
     planted::Bug,
 };
+use std::collections::BTreeSet;
 
 /// The offset below which a read stays.
 pub(super) fn visible_end(
@@ -72,6 +73,52 @@ pub(super) async fn complete(
         retain_with_data(&mut aborted, &read.batches);
     }
     Ok(aborted)
+}
+
+/// The aborted transactions that a Kafka response lists, until it has their markers.
+///
+/// A client hides a listed producer's batches up to its next abort marker, and no further. If compaction or a gap has removed that marker,
+/// or a gap has put another before it, the response must end there. The next one gets a list of its own.
+#[derive(Default)]
+pub(super) struct UnendedAborts {
+    /// The offset and producer of each marker.
+    markers: BTreeSet<(u64, u64)>,
+    has_ended_early: bool,
+}
+
+impl UnendedAborts {
+    pub fn add(&mut self, range: &v1::AbortedTransaction) {
+        self.markers
+            .insert((range.marker_offset, range.producer_id));
+    }
+
+    /// Whether the response may go on with this batch.
+    pub fn allow(&self, batch: &StampedBatch) -> bool {
+        let is_missing = |(offset, producer): &(u64, u64)| {
+            *offset < batch.next_offset()
+                && (*offset != batch.base_offset() || aborted_by(batch) != Some(*producer))
+        };
+        !self.has_ended_early && !self.markers.first().is_some_and(is_missing)
+            || Bug::RangeOutlivesMarker.is_planted()
+            || Bug::GapIgnoresHistory.is_planted()
+    }
+
+    pub fn pass(&mut self, batch: &StampedBatch) {
+        if !self.markers.is_empty()
+            && let Some(producer) = aborted_by(batch)
+        {
+            self.markers.remove(&(batch.base_offset(), producer));
+            self.has_ended_early |=
+                batch.is_stand_in() && self.markers.iter().any(|(_, other)| *other == producer);
+        }
+    }
+}
+
+fn aborted_by(batch: &StampedBatch) -> Option<u64> {
+    batch
+        .marker()
+        .filter(|marker| !marker.committed)
+        .map(|marker| marker.producer_id)
 }
 
 /// Keeps the transactions that have a data batch among `batches`. Only a marker ends one in a Kafka client, and compaction keeps a

@@ -12,7 +12,7 @@ use super::{
     elsewhere::at_offset,
     expand::Form,
     guarded::MAX_THROTTLE,
-    isolation::visible_end,
+    isolation::{UnendedAborts, visible_end},
     poll::{PolledBatches, checked_staleness, epochs},
     stored::byte_count,
 };
@@ -31,7 +31,7 @@ use imprint_proto::{
     batch::StampedBatch,
     v1::{self, Isolation},
 };
-use imprint_raft::{journal::LogPos, planted::Bug};
+use imprint_raft::planted::Bug;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};
 
@@ -88,8 +88,7 @@ pub struct Cursor<S> {
     seen_end: u64,
     /// The high watermark and last stable offset of the last read. Another replica may have served it, and be ahead of this one.
     read_bounds: (u64, u64),
-    /// From before the first read.
-    history_version: Option<LogPos>,
+    unended: UnendedAborts,
     offset: u64,
     max_bytes: usize,
     /// More is committed than fits.
@@ -258,10 +257,6 @@ impl MultiRead<'_> {
     ) -> bool {
         let (space, offset) = (cursor.space().min(self.left()), cursor.offset);
         let top_up = cursor.top_up_bytes.take();
-        if cursor.may_have_lost_marker() {
-            cursor.is_full = true;
-            return true;
-        }
         let read_bytes = read
             .as_ref()
             .map_or(0, |polled| byte_count(&polled.batches));
@@ -361,7 +356,7 @@ impl<S: Sink> Cursor<S> {
             aborted: BTreeSet::new(),
             failure: None,
             commit: hosted.replica.watch_commit(),
-            history_version: hosted.replica.history_version(),
+            unended: UnendedAborts::default(),
             hosted,
             isolation,
             seen_end: 0,
@@ -506,12 +501,6 @@ impl<S: Sink> Cursor<S> {
         failure.is_some_and(|failure| failure.subreason() != Some(Subreason::BucketUnavailable))
     }
 
-    /// Whether a compaction may have removed the marker of an aborted transaction in the sink. A Kafka client would then hide that
-    /// producer's later commits in the same response, so no further read may be added.
-    fn may_have_lost_marker(&self) -> bool {
-        !self.aborted.is_empty() && self.hosted.replica.history_version() != self.history_version
-    }
-
     fn is_in_range(&self) -> bool {
         let log = self.hosted.replica.offsets();
         (log.start..=log.end).contains(&self.offset)
@@ -540,9 +529,15 @@ impl<S: Sink> Cursor<S> {
         let loan = is_worth_lending.then(|| lent_budget.take(read_bytes));
         let loan = loan.flatten().map(Arc::new);
         let (count, mut taken) = (batches.len(), 0);
+        let from = match Bug::FetchOmitsEarlierAborts.is_planted() {
+            true => head.position_offset,
+            false => 0,
+        };
+        let mut aborted = Vec::from_iter(head.aborted.iter().filter(|it| it.first_offset >= from));
+        aborted.sort_unstable_by_key(|range| std::cmp::Reverse(range.first_offset));
         for batch in batches {
             // A compaction since the last read may have merged it with one in the sink.
-            if start > 0 && batch.base_offset() < self.offset {
+            if start > 0 && batch.base_offset() < self.offset || !self.unended.allow(batch) {
                 break;
             }
             let max_bytes = match response_bytes + self.sink.bytes() {
@@ -557,15 +552,13 @@ impl<S: Sink> Cursor<S> {
             }
             self.offset = batch.next_offset();
             taken += 1;
-        }
-        let from = match Bug::FetchOmitsEarlierAborts.is_planted() {
-            true => head.position_offset,
-            false => 0,
-        };
-        for range in &head.aborted {
-            if (from..self.offset).contains(&range.first_offset) {
-                self.aborted.insert((range.first_offset, range.producer_id));
+            while let Some(range) = aborted.pop_if(|range| range.first_offset < self.offset) {
+                if range.marker_offset >= batch.base_offset() {
+                    self.aborted.insert((range.first_offset, range.producer_id));
+                    self.unended.add(range);
+                }
             }
+            self.unended.pass(batch);
         }
         self.read_bounds = (head.commit_offset, head.stable_offset.unwrap_or(0));
         let added = self.sink.bytes() - start;

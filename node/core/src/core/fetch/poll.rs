@@ -260,6 +260,9 @@ impl Fetch {
                 .read_when_there(found, replica, offset, want, &mut reading)
                 .await?;
             let (mut read, held) = self.expand(replica, offset, want, stored).await?;
+            read.batches
+                .iter_mut()
+                .for_each(StampedBatch::describe_if_bare);
             let aborted = isolation::complete(want.isolation, replica, offset, &mut read).await?;
             // If a compaction came between, it may have removed batches of this read, and their aborted ranges with them.
             if want.isolation != v1::Isolation::Committed

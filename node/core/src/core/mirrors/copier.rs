@@ -612,7 +612,9 @@ impl Copier<'_> {
             .topics
             .get(&self.name.name)
             .map(|topic| topic.settings.clone());
-        let comparison = Comparison::new(from, rules(mirror, &settings.unwrap_or_default()));
+        let mut rules = rules(mirror, &settings.unwrap_or_default());
+        rules.excuses_mirror = true;
+        let comparison = Comparison::new(from, rules);
         let mut walk = Walk::new(
             self.mirrors,
             self.found,
@@ -633,6 +635,7 @@ impl Copier<'_> {
             }
         }
         let is_proved = walk.comparison.equal() > 0
+            || walk.comparison.has_kept()
             || walk.expired > 0
             || !has_record && from <= start.max(self.replica.offsets().start);
         if (!is_proved || walk.comparison.unexplained().is_some())

@@ -35,6 +35,7 @@ pub(super) fn rules(mirror: &MirrorRecord, settings: &Settings) -> Rules {
     Rules {
         source_compacts: mirror.tombstone_ms.is_some(),
         mirror_compacts: settings.contains_key(COMPACTION.name),
+        excuses_mirror: false,
     }
 }
 

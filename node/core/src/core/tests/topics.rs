@@ -199,7 +199,9 @@ async fn a_replica_that_was_closed_and_did_not_open_is_opened_again() {
     let all = node.core_groups();
     assert!(!all.is_empty());
     for group in &all {
-        node.remove(GroupId(*group)).await.expect("it closes");
+        node.remove(GroupId(*group), false)
+            .await
+            .expect("it closes");
     }
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(node.core_groups(), all);

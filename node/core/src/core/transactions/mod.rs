@@ -1,7 +1,8 @@
 //! Transaction requests, from any node to the coordinator, and from there to the participants.
 //!
 //! `native` validates gRPC requests, `kafka` adds Kafka's steps, `coordinator` proposes commands, `participant` appends markers and
-//! offsets, `driver` completes and times out transactions, `inspect` describes them, and `hanging` aborts one in a partition.
+//! offsets, `driver` completes and times out transactions, `inspect` describes them, `hanging` aborts one in a partition, and
+//! `orphans` those that a give-up has left.
 //! The rules are in [`crate::transactions`].
 
 pub mod calls;
@@ -11,6 +12,7 @@ mod hanging;
 mod inspect;
 mod kafka;
 mod native;
+mod orphans;
 mod participant;
 
 pub(crate) use coordinator::check_id;

@@ -79,7 +79,15 @@ impl Removals {
 }
 
 async fn remove(core: Arc<Core>, group: GroupId) -> bool {
-    match core.parts.replicas.remove(group).await {
+    let (lost, replicas) = (
+        Arc::clone(&core.controller().sections.lost_ids),
+        &core.parts.replicas,
+    );
+    let is_lost = |replica: &u64| lost.has_replica(*replica);
+    let keep = lost.was_cut()
+        && (lost.has_partition(group.0)
+            || replicas.replica_ids().get(&group.0).is_some_and(is_lost));
+    match replicas.remove(group, keep).await {
         Ok(()) => {
             core.forget(group);
             tracing::info!(group = group.0, "removed a replica");

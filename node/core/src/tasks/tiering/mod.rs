@@ -119,7 +119,7 @@ async fn sweep_deleted(core: &Core, groups: &Groups) {
         let (was_deleted, highest) = (state.deleted_groups(), AtomicU64::new(0));
         let is_deleted = |group| {
             highest.fetch_max(group, Relaxed);
-            was_deleted(GroupId(group))
+            was_deleted(GroupId(group)) && !state.sections.lost_ids.has_partition(group)
         };
         let swept = groups.sweep_deleted(prefix, interval, is_deleted).await;
         check_was_created(core, prefix, highest.into_inner()).await;

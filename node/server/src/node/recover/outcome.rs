@@ -13,6 +13,7 @@
 
 use crate::transactions::{Phase, Transaction};
 use imprint_proto::batch::{Marker, StampedBatch};
+use imprint_raft::offline::repair::Piece;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Timestamps that are this far apart are in order, whichever clocks they come from.
@@ -170,6 +171,41 @@ impl History {
             false if ending.committed => Outcome::Ambiguous,
             false => Outcome::Unknown,
         }
+    }
+
+    /// The number and outcome of a piece's transaction, without a look at any clock. If it can be one of several with the same outcome,
+    /// the number is the last. `has_more`: the partition may be in a later transaction than those recorded.
+    pub fn recorded(
+        &self,
+        piece: &Piece,
+        partition_id: u64,
+        has_more: bool,
+    ) -> Option<(u64, bool)> {
+        let later = self.0.range(piece.after_number.checked_add(1)?..);
+        let is_own_commit = |one: &Ending| one.is_native_commit && one.epoch == Some(piece.epoch);
+        if let Some((number, _)) = later.clone().find(|(_, one)| is_own_commit(one)) {
+            return Some((*number, true));
+        }
+        let mut found = None;
+        for ((&number, one), expected) in later.zip(piece.after_number + 1..) {
+            let takes_part = one
+                .participants
+                .as_ref()
+                .map(|all| all.contains(&partition_id));
+            let is_other = takes_part == Some(false) || one.is_native_commit;
+            if number != expected
+                || !is_other && found.is_some_and(|(_, committed)| committed != one.committed)
+            {
+                return None;
+            }
+            if piece.is_next && found.is_none() && !is_other && takes_part.is_some() {
+                return Some((number, one.committed));
+            }
+            found = found
+                .filter(|_| is_other)
+                .or((!is_other).then_some((number, one.committed)));
+        }
+        found.filter(|_| !has_more)
     }
 
     /// The first transaction after `number` that may have written to the partition, and whether no number is missing before it.

@@ -12,7 +12,8 @@
 
 use super::{
     Recovery, Remains,
-    outcome::{Ending, History, OpenBatches, Outcome},
+    decisions::{Histories, Recorder},
+    outcome::{Ending, OpenBatches, Outcome},
 };
 use crate::{
     consumer_groups::{GroupsState, pending::OffsetsMarker},
@@ -24,9 +25,8 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use imprint_proto::{batch::StampedBatch, envelope, ids::GroupId};
-use imprint_raft::consensus::{Machine, Survivor};
-use parking_lot::Mutex;
+use imprint_proto::{envelope, ids::GroupId};
+use imprint_raft::consensus::Survivor;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
@@ -95,9 +95,6 @@ impl Settlement {
             })
     }
 }
-
-/// By producer id, for the producers of orphans.
-type Histories = Arc<Mutex<BTreeMap<u64, History>>>;
 
 /// Reads the surviving logs, one at a time.
 struct Search<'a> {
@@ -321,11 +318,7 @@ impl Search<'_> {
 
     async fn read_decisions(&mut self, at: usize, log: &Survivor) -> io::Result<()> {
         let shard = Arc::<transactions::Shard>::default();
-        let recorder = Recorder {
-            machine: Box::new(ShardMachine::new(Arc::clone(&shard))),
-            shard: Arc::clone(&shard),
-            histories: Arc::clone(&self.histories),
-        };
+        let recorder = Recorder::new(&shard, &self.histories);
         log.replay(Box::new(recorder)).await?;
         shard.read(|state| {
             for orphan in &mut self.found.orphans {
@@ -401,51 +394,5 @@ impl Search<'_> {
                 Part::Offsets(number) => history.of_number(*number),
             };
         }
-    }
-}
-
-/// Replays a coordinator's log, and notes each decision before a later transaction replaces it.
-struct Recorder {
-    machine: Box<dyn Machine>,
-    shard: Arc<transactions::Shard>,
-    histories: Histories,
-}
-
-impl Recorder {
-    fn note(&self, record: &Transaction) {
-        if let Some((number, ending)) = Ending::of_record(record)
-            && let Some(history) = self.histories.lock().get_mut(&record.marker.id)
-        {
-            history.add(number, ending);
-        }
-    }
-}
-
-impl Machine for Recorder {
-    fn fresh(&self) -> Box<dyn Machine> {
-        self.machine.fresh()
-    }
-
-    fn apply(&mut self, batch: &StampedBatch) -> Bytes {
-        let reply = self.machine.apply(batch);
-        for frame in batch.frames() {
-            let payload = Bytes::copy_from_slice(frame.payload);
-            if let Ok(TransactionCommand { id, .. }) = envelope::decode_checked(payload) {
-                self.shard
-                    .read(|state| state.get(&id).into_iter().for_each(|one| self.note(one)));
-            }
-        }
-        reply
-    }
-
-    fn snapshot(&self) -> Bytes {
-        self.machine.snapshot()
-    }
-
-    fn restore(&mut self, snapshot: Bytes) -> Result<(), String> {
-        self.machine.restore(snapshot)?;
-        self.shard
-            .read(|state| state.record().ids.values().for_each(|one| self.note(one)));
-        Ok(())
     }
 }

@@ -110,8 +110,8 @@ impl Replicas for RaftReplicas {
         self.groups.waive_voters(group.0, nodes);
     }
 
-    async fn remove(&self, group: GroupId) -> Result<(), ReplicaError> {
-        let dropped = self.groups.drop_group(group.0).await;
+    async fn remove(&self, group: GroupId, keep: bool) -> Result<(), ReplicaError> {
+        let dropped = self.groups.remove_group(group.0, keep).await;
         dropped.map_err(|error| ReplicaError(with_causes(&error)))
     }
 }

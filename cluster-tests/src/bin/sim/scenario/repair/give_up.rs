@@ -1,23 +1,17 @@
 //! A partition's only replica is damaged. An operator gives up the damage, and every other batch stays readable (I51).
 
 use std::collections::BTreeSet;
-use std::error::Error;
-use std::ops::Range;
-use std::path::Path;
-use std::sync::Arc;
 
-use imprint_raft::disk::{InlineOffload, Io};
-use imprint_raft::offline::check::{self, Options};
-use imprint_raft::offline::repair::Gaps;
+use imprint_node_server::node::recover::Effect;
 
 use crate::check::Invariant::{IntactIsReadable, Liveness};
-use crate::check::{Log, audit};
+use crate::check::audit;
 use crate::faults::batches;
 use crate::history::{note, require, violated};
+use crate::scenario::crossed::damage::Stopped;
 use crate::scenario::{PATIENCE, Scenario};
 use crate::workload::repair;
-use crate::world::drive::DATA_DIR;
-use crate::world::{Machine, Stop, now};
+use crate::world::{Stop, now};
 
 impl Scenario {
     /// The partition leaves the model, which has no gaps, so this ends a run. Returns the number of gaps.
@@ -35,9 +29,16 @@ impl Scenario {
         let lost = batches::destroy_some(&log, host, &self.rng);
         let gaps = match lost.is_empty() {
             true => Vec::new(),
-            false => give_up(self.world.machine_of(host), &log).unwrap_or_else(|error| {
-                violated!(IntactIsReadable, "{}: no gap: {error}", log.partition)
-            }),
+            false => {
+                let node = Stopped::new(self.world.machine_of(host));
+                let effect = node.give_up(&node.check(), id);
+                let effect = effect
+                    .unwrap_or_else(|why| violated!(IntactIsReadable, "{}: {why}", log.partition));
+                let Effect::Gaps(gaps) = effect else {
+                    violated!(IntactIsReadable, "{} is truncated", log.partition)
+                };
+                Vec::from_iter(gaps.gaps.into_iter().map(|gap| gap.offsets))
+            }
         };
         note!("{} gives up offsets {gaps:?}", log.partition);
         require!(
@@ -54,22 +55,4 @@ impl Scenario {
         self.join(IntactIsReadable, now() + PATIENCE, &[reader], &stuck);
         gaps.len()
     }
-}
-
-/// What `imprint log repair --give-up` does. Returns the offsets that it names as lost.
-fn give_up(machine: &Machine, log: &Log) -> Result<Vec<Range<u64>>, Box<dyn Error>> {
-    let disk = &machine.drive.disk;
-    let place = check::locate(disk, Path::new(DATA_DIR))?;
-    let options = Options {
-        quick: false,
-        formation: &|_| Ok(String::new()),
-        meta: &|_| None,
-        progress: &|_| {},
-    };
-    let report = check::check(disk, &place, &options)?;
-    let gaps = Gaps::plan(disk, &place, &report, (log.partition.id, false))??;
-    let clock = machine.clock.clone();
-    let io = Io::new(Arc::new(disk.clone()), Arc::new(InlineOffload), clock);
-    gaps.leave(&io, &place)?;
-    Ok(Vec::from_iter(gaps.gaps.into_iter().map(|gap| gap.offsets)))
 }

@@ -80,11 +80,8 @@ pub(super) fn stopped(case: &Case<'_>, _: &Here) -> Vec<Finding> {
             format!("mirror {name:?} is halted: {}", halt.reason),
         )
         .refuses(Step::Promote)
-        .when(is_recreated(halt), |one| {
-            one.way_on("fail it over to keep its records, or delete the topic here and copy it again with `imprint mirror add`")
-        })
-        .when(halt.is_final, |one| {
-            one.way_on("delete the topic here, and copy it again with `imprint mirror add`")
+        .when(is_recreated(halt) || halt.is_final, |one| {
+            one.way_on("it may have the only copy of records: fail it over to keep them, or give them up by deleting the topic here and copying it again with `imprint mirror add`")
         });
         let refuses_move = !Bug::GroupMovesOntoHaltedMirror.is_planted();
         // The source then has no offsets in the log that was copied.

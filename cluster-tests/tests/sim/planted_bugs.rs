@@ -80,6 +80,22 @@ fn a_write_that_fails_its_transaction_at_a_new_leader_is_caught() {
     );
 }
 
+#[test]
+#[ignore = "slow: the stage planted-bugs runs it"]
+fn each_way_in_which_a_give_up_costs_more_is_caught() {
+    for (bug, invariant) in [
+        ("coordinator-cut-is-unfenced", "I53"),
+        ("controller-cut-is-unfenced", "I54"),
+        ("schemas-cut-is-unfenced", "I54"),
+        ("gap-leaves-transaction-open", "I16"),
+        ("gap-omits-commit", "I16"),
+        ("gap-ignores-history", "I16"),
+        ("gap-aborts-recorded-commit", "I16"),
+    ] {
+        assert_caught_within(bug, invariant, 0..300, &["--crossed"]);
+    }
+}
+
 /// These bugs need no bucket.
 macro_rules! planted_bugs {
     (#[$attribute:meta] $($test:ident: $bug:literal by $invariant:literal from seed $seed:literal $(with $flag:literal)?,)+) => {$(

@@ -55,7 +55,7 @@ struct Cli {
     variant: Variant,
 }
 
-const BUGS: [(&str, Bug); 77] = [
+const BUGS: [(&str, Bug); 84] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("vote-not-synced", Bug::VoteNotSynced),
     ("serve-above-commit", Bug::ServeAboveCommit),
@@ -157,6 +157,13 @@ const BUGS: [(&str, Bug); 77] = [
     ("repair-drops-trailing-zeros", Bug::RepairDropsTrailingZeros),
     ("transfer-skips-heartbeat", Bug::TransferSkipsHeartbeat),
     ("suspects-skip-absent-voter", Bug::SuspectsSkipAbsentVoter),
+    ("coordinator-cut-is-unfenced", Bug::CoordinatorCutIsUnfenced),
+    ("controller-cut-is-unfenced", Bug::ControllerCutIsUnfenced),
+    ("schemas-cut-is-unfenced", Bug::SchemasCutIsUnfenced),
+    ("gap-leaves-transaction-open", Bug::GapLeavesTransactionOpen),
+    ("gap-omits-commit", Bug::GapOmitsCommit),
+    ("gap-ignores-history", Bug::GapIgnoresHistory),
+    ("gap-aborts-recorded-commit", Bug::GapAbortsRecordedCommit),
 ];
 
 /// What a history depends on besides the seed.
@@ -222,6 +229,9 @@ struct Variant {
     /// Damage all replicas at once, fail disk calls, and lose a volume or a majority, in a run of its own
     #[arg(long, conflicts_with_all = ["break_sync", "flip_bit", "damage_indexes", "transactions", "kafka", "consumer_protocol", "compaction", "past", "lean", "queues", "lasting", "clones", "mirror", "schemas", "expiry", "scenario"])]
     repair: bool,
+    /// Give up damage beside transactions, queues, compaction, a bucket, a link and changes of members, in a run of its own
+    #[arg(long, conflicts_with_all = ["break_sync", "flip_bit", "damage_indexes", "transactions", "kafka", "consumer_protocol", "compaction", "past", "lean", "queues", "lasting", "clones", "mirror", "schemas", "expiry", "repair", "scenario"])]
+    crossed: bool,
     /// Run a short scenario that forces one rare situation, in place of the usual workload and faults
     #[arg(long, value_name = "NAME", value_parser = forced::SCENARIOS.map(|(name, _)| name), conflicts_with_all = ["break_sync", "flip_bit", "transactions", "kafka", "consumer_protocol", "compaction", "past", "lean", "queues", "lasting", "clones", "mirror", "schemas"])]
     scenario: Option<String>,
@@ -254,6 +264,7 @@ impl Variant {
         arguments.extend(self.schemas.then(|| "--schemas".to_owned()));
         arguments.extend(self.expiry.then(|| "--expiry".to_owned()));
         arguments.extend(self.repair.then(|| "--repair".to_owned()));
+        arguments.extend(self.crossed.then(|| "--crossed".to_owned()));
         arguments.extend(
             self.scenario
                 .iter()
@@ -295,6 +306,7 @@ fn main() -> ExitCode {
             Variant { cuts: true, .. } => scenario::cuts::run(seed),
             Variant { expiry: true, .. } => scenario::expiry::run(seed, ExpiryPlan::draw),
             Variant { repair: true, .. } => scenario::repair::run(seed, RepairPlan::draw),
+            Variant { crossed: true, .. } => scenario::crossed::run(seed),
             Variant { clones: true, .. } => clones::run(seed),
             Variant { changes: true, .. } => mirror::run_changes(seed),
             Variant { mirror: true, .. } => mirror::run(seed),

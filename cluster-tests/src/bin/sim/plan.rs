@@ -2,6 +2,7 @@
 //!
 //! Each seed uses only some kinds of fault. That reaches states which a mix of all kinds would keep interrupting.
 
+pub(crate) mod crossed;
 pub(crate) mod expiry;
 pub(crate) mod forced;
 mod indexes;

@@ -1,5 +1,6 @@
 //! The phases of a run: set-up, perhaps a past, workload under faults, liveness, audit.
 
+pub(crate) mod crossed;
 pub mod cuts;
 pub mod expiry;
 mod past;

@@ -10,7 +10,7 @@ use imprint_proto::kafka::{EXTRA_HEADER, ExtraBuilder};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub const TOMBSTONE_HEADER: &str = "tombstone";
-const EMPTY_HEADER: &str = "empty";
+pub const EMPTY_HEADER: &str = "empty";
 /// How much of a body goes into a header.
 pub const HEADER_BODY_BYTES: usize = 16;
 

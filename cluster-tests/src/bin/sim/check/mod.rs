@@ -3,6 +3,7 @@
 pub mod audit;
 pub mod compacted_reads;
 pub mod content;
+pub mod crossed;
 pub mod custody;
 mod disks;
 mod errors;
@@ -28,7 +29,7 @@ use std::fmt;
 
 use crate::world::Host;
 
-pub(crate) use disks::StoredBatch;
+pub(crate) use disks::{StateRecords, StoredBatch};
 pub use log::{HeaderHarm, Log, Partition};
 pub(crate) use messages::LABEL_HEADER;
 pub use messages::MessageId;
@@ -89,6 +90,8 @@ pub enum Invariant {
     StateAdvances,
     IntactIsReadable,
     NoRecordSkipped,
+    OnlyAnnounced,
+    FreshIds,
 }
 
 impl fmt::Display for Invariant {
@@ -147,6 +150,8 @@ impl fmt::Display for Invariant {
             Self::StateAdvances => "I50 (no published state goes back)",
             Self::IntactIsReadable => "I51 (an intact batch is readable)",
             Self::NoRecordSkipped => "I52 (no group skips a record)",
+            Self::OnlyAnnounced => "I53 (a give-up costs only what it announced)",
+            Self::FreshIds => "I54 (no id is used again)",
         })
     }
 }
@@ -159,6 +164,7 @@ pub struct Model {
     pub histories: BTreeMap<u64, manifests::History>,
     pub objects: objects::Objects,
     pub transactions: transactions::Ledger,
+    pub crossed: crossed::Ledger,
     pub group: groups::KafkaGroup,
     pub queue: queue::Queue,
     pub errors: errors::Errors,

@@ -74,6 +74,17 @@ impl Ledger {
         }
     }
 
+    pub fn has_committed(&self, transaction: TransactionId) -> bool {
+        self.outcomes[transaction] == Outcome::Committed
+    }
+
+    pub fn may_have_committed(&self, transaction: TransactionId) -> bool {
+        matches!(
+            self.outcomes[transaction],
+            Outcome::Committed | Outcome::CommitRequested
+        )
+    }
+
     /// `witness` says how a transaction ended.
     pub fn ended(&mut self, transaction: TransactionId, committed: bool, witness: &str) {
         let stated = if committed {
@@ -172,7 +183,7 @@ impl Ledger {
         with_offsets
             .iter()
             .copied()
-            .rfind(|id| self.outcomes[*id] == Outcome::Committed)
+            .rfind(|id| self.has_committed(*id))
     }
 
     /// A fetch that had to see the offset of the transaction `due` returned that of `found`.

@@ -3,6 +3,7 @@
 pub mod admin;
 pub mod archive;
 mod consumer_groups;
+pub mod crossed;
 pub mod kafka;
 pub mod mirror;
 pub mod operator;
@@ -271,7 +272,12 @@ impl Actor {
     }
 
     pub fn knowing_only(mut self, node: Host) -> Self {
-        (self.nodes, self.known) = (vec![node], Some(node));
+        self.known = Some(node);
+        self.knowing(&[node])
+    }
+
+    pub fn knowing(mut self, nodes: &[Host]) -> Self {
+        self.nodes = nodes.to_vec();
         self.client = self.client_with(self.client.options().clone());
         self
     }

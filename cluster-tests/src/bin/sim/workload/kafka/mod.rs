@@ -4,6 +4,7 @@
 
 mod client;
 pub mod consumer;
+pub(super) mod crossed;
 pub mod group;
 pub mod probes;
 pub mod producer;

@@ -65,6 +65,9 @@ impl RaftDispatcher {
             methods::READ_CUT => {
                 tokio::spawn(repair::serve_snapshot_point(groups(), payload, reply));
             }
+            methods::COMPARE_GAP => {
+                tokio::spawn(repair::gaps::serve_gap(groups(), payload, reply));
+            }
             methods::HISTORY_STATE => history::serve_history_state(&self.groups, payload, reply),
             methods::READ_FILE => {
                 tokio::spawn(history::serve_read_file(groups(), payload, reply));

@@ -6,6 +6,7 @@
 //! * The high watermark never falls while the replica is open.
 //! * A sleeping (quiesced) group is woken before it is written to or read linearizably.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -31,6 +32,7 @@ use super::leadership::{Crowd, LatestTerm, Quiescence, is_quorum};
 use super::machine::GroupMachine;
 use super::membership::assignments::ReplicaAssignments;
 use super::network::Followers;
+use super::repair::wire::GapRange;
 use super::store::{DamagedReadPolicy, SnapshotInstallLock};
 use super::times::{KnownTimes, Times};
 use super::types::{AppRecord, Applied, LogId, TypeConfig, log_pos};
@@ -143,6 +145,8 @@ pub struct Group {
     pub(super) replication_blocked_reason: parking_lot::Mutex<String>,
     /// Segments whose bytes differ between replicas, with no majority.
     pub(super) disputed_segments: parking_lot::Mutex<DisputedSegments>,
+    /// The gaps on which the replicas may not agree yet.
+    pub(super) new_gaps: parking_lot::Mutex<BTreeSet<GapRange>>,
     /// Whether a log read that hits damage fails or waits for the repair.
     pub(crate) damaged_read_policy: watch::Sender<DamagedReadPolicy>,
     /// The spec for reopening this replica after a repair.

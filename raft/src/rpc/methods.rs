@@ -39,12 +39,14 @@ pub const READ_FILE: u32 = 38;
 pub(crate) const HEARTBEATS: u32 = 39;
 /// A call for a node that the caller has no link to.
 pub(crate) const RELAY: u32 = 40;
+/// What a replica holds in a range that was given up.
+pub(crate) const COMPARE_GAP: u32 = 41;
 
 /// The methods with ids up to 36, and their names. Its length is part of its type, so it lacks the later ones.
 pub const TABLE: [(u32, &str); 14] = *ALL.first_chunk().expect("methods are never removed");
 
 /// Every method with its name in logs and metrics, in order of id.
-pub(crate) const ALL: [(u32, &str); 18] = [
+pub(crate) const ALL: [(u32, &str); 19] = [
     (HELLO, "hello"),
     (PING, "ping"),
     (APPEND_ENTRIES, "append_entries"),
@@ -63,6 +65,7 @@ pub(crate) const ALL: [(u32, &str); 18] = [
     (READ_FILE, "read_file"),
     (HEARTBEATS, "heartbeats"),
     (RELAY, "relay"),
+    (COMPARE_GAP, "compare_gap"),
 ];
 
 /// The methods whose requests may be worth compressing: those that carry batches between replicas. Asked for only where the
@@ -89,7 +92,7 @@ mod tests {
         assert_eq!(
             ids,
             [
-                1, 2, 10, 11, 12, 13, 14, 15, 16, 20, 30, 34, 35, 36, 37, 38, 39, 40
+                1, 2, 10, 11, 12, 13, 14, 15, 16, 20, 30, 34, 35, 36, 37, 38, 39, 40, 41
             ]
         );
     }

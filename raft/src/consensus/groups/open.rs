@@ -26,6 +26,7 @@ use crate::consensus::membership::bootstrap::Bootstrap;
 use crate::consensus::network::{Followers, GroupNetwork};
 use crate::consensus::outbound::Pacing;
 use crate::consensus::repair::cut::pending_fence;
+use crate::consensus::repair::gaps::load_new_gaps;
 use crate::consensus::repair::{DamagedLog, DownGroup, OfflineReplica};
 use crate::consensus::snapshot::{SnapshotOwner, forget_outdated_producers, producer_tables};
 use crate::consensus::snapshot_task;
@@ -265,6 +266,9 @@ impl Groups {
                 ));
             }
         }
+        let log = Arc::clone(&journal);
+        let load = move || load_new_gaps(log.io().disk.as_ref(), log.dir());
+        let new_gaps = offloaded(owner.io(), load).await;
         let followers = Followers::new(Pacing::new(self));
         let network = GroupNetwork {
             followers: Arc::clone(&followers),
@@ -352,6 +356,7 @@ impl Groups {
             repair_error: parking_lot::Mutex::default(),
             replication_blocked_reason: parking_lot::Mutex::default(),
             disputed_segments: parking_lot::Mutex::default(),
+            new_gaps: new_gaps.unwrap_or_default().into(),
             damaged_read_policy: on_damage,
             reopen_spec: again,
         });

@@ -24,6 +24,7 @@ pub(crate) mod cut;
 mod divergence;
 mod fetch;
 mod free_space;
+pub(crate) mod gaps;
 mod offline_replica;
 mod serve;
 pub(super) mod sources;
@@ -216,6 +217,8 @@ impl Groups {
             .into_iter()
             .partition(|group| group.journal().is_damaged());
         let down = down.chain(holed.into_iter().map(RepairTask::DamagedSegments));
+        let with_gaps = sound.iter().filter(|it| !it.new_gaps.lock().is_empty());
+        let down = down.chain(Vec::from_iter(with_gaps.cloned().map(RepairTask::NewGaps)));
         let full = sound
             .into_iter()
             .filter(|group| group.trim_could_free_space());
@@ -229,6 +232,7 @@ impl Groups {
                 self.attempt(&group, self.repair_segments(&group)).await
             }
             RepairTask::DivergedLog(group) => self.repair_divergence(&group).await,
+            RepairTask::NewGaps(group) => self.compare_gaps(&group).await,
             RepairTask::StoppedReplica(group) => self.reopen_stopped_replica(&group).await,
             RepairTask::FreeDiskSpace(group) => {
                 self.attempt(&group, self.free_space_by_trim(&group)).await
@@ -441,6 +445,7 @@ enum RepairTask {
     OfflineReplica(Arc<OfflineReplica>),
     DamagedSegments(Arc<Group>),
     DivergedLog(Arc<Group>),
+    NewGaps(Arc<Group>),
     StoppedReplica(Arc<Group>),
     FreeDiskSpace(Arc<Group>),
 }
@@ -451,6 +456,7 @@ impl RepairTask {
             Self::OfflineReplica(down) => (down.group, down.owner.replica_id()),
             Self::DamagedSegments(group)
             | Self::DivergedLog(group)
+            | Self::NewGaps(group)
             | Self::StoppedReplica(group)
             | Self::FreeDiskSpace(group) => (group.id, group.replica),
         }

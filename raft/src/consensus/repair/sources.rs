@@ -12,8 +12,8 @@ use imprint_proto::envelope;
 use imprint_proto::ids::NodeId;
 
 use super::wire::{
-    DigestsMessage, DigestsReply, ReadLogMessage, RepairReply, RepairReplyError, START_ONLY,
-    decode_repair_reply,
+    DigestsMessage, DigestsReply, GapMessage, GapRange, GapReply, ReadLogMessage, RepairReply,
+    RepairReplyError, START_ONLY, decode_repair_reply,
 };
 use crate::rpc::{CallOptions, Class, PeerTable, RpcError, methods};
 
@@ -128,6 +128,24 @@ impl RepairSources {
             .call(node, methods::SEGMENT_DIGESTS, envelope::encode(&message))
             .await?;
         Ok(envelope::decode(reply)?)
+    }
+
+    /// What `node` holds in `gap`. `None` if it does not tell.
+    pub(crate) async fn gap(
+        &self,
+        node: NodeId,
+        gap: GapRange,
+        has_batches: bool,
+    ) -> Option<GapReply> {
+        let message = envelope::encode(&GapMessage {
+            group: self.group,
+            gap,
+            has_batches,
+            timeout_ms: REQUEST_TIMEOUT_MS,
+        });
+        self.peers.is_alive(node).then_some(())?;
+        let reply = self.call(node, methods::COMPARE_GAP, message).await.ok()?;
+        envelope::decode(reply).ok()
     }
 
     /// Fetches the leader's snapshot, encoded and checksummed, which says where its log starts.

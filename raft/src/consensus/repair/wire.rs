@@ -97,6 +97,45 @@ imprint_proto::envelope! {
     }
 }
 
+imprint_proto::envelope! {
+    /// Offsets that an operator has given up.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub(crate) struct GapRange: version 0, compat 0 {
+        from_offset: u64,
+        to_offset: u64,
+    }
+}
+
+imprint_proto::envelope! {
+    /// The content of [`super::gaps::GAPS_FILE`].
+    #[derive(Clone, Debug, PartialEq)]
+    pub(crate) struct GapList: version 0, compat 0 {
+        gaps: Vec<GapRange>,
+    }
+}
+
+imprint_proto::envelope! {
+    /// Asks what a replica holds in a gap.
+    #[derive(Clone, Debug, PartialEq)]
+    pub(crate) struct GapMessage: version 0, compat 0 {
+        group: u64,
+        gap: GapRange,
+        /// Of the sender.
+        has_batches: bool,
+        timeout_ms: u32,
+    }
+}
+
+imprint_proto::envelope! {
+    /// The reply to [`GapMessage`].
+    #[derive(Clone, Debug, PartialEq)]
+    pub(crate) struct GapReply: version 0, compat 0 {
+        is_trimmed: bool,
+        /// False if it has only stand-ins there.
+        has_batches: bool,
+    }
+}
+
 /// A [`ReadLogMessage`] from this offset gets no batches, but tells where the log starts: its offsets and its manifest.
 pub(crate) const START_ONLY: u64 = u64::MAX;
 

@@ -8,6 +8,7 @@
 //! any batch.
 
 mod count;
+pub(crate) mod holding;
 mod markers;
 pub(crate) mod outcomes;
 

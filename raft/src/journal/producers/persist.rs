@@ -10,7 +10,7 @@
 use std::io;
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use bytes::Bytes;
 use super::record::{TableError, decode, encode};
 use super::table::CommittedProducers;
 use super::{Judgement, ProducerTable};
-use crate::disk::{gate, is_no_space, read_if_there, remove_if_there, replace_file};
+use crate::disk::{Disk, gate, is_no_space, read_if_there, remove_if_there, replace_file};
 use crate::journal::config::OpenError;
 use crate::journal::writer::Work;
 use crate::journal::{Cut, Journal, JournalState, LogPos, StoredEntry};
@@ -29,6 +29,11 @@ use imprint_proto::batch::AdmittedBatch;
 pub(crate) const FILE_NAME: &str = "producers";
 /// An empty file beside it: the saved tables may contradict a gap.
 pub(crate) const OUTDATED_FILE: &str = "outdated-producers";
+
+/// Blocks.
+pub(crate) fn mark_outdated(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    replace_file(disk, &dir.join(OUTDATED_FILE), &[])
+}
 
 /// Bytes appended between saves of the table, which is what a start after a crash replays: [`APPENDED_BYTES_PER_SAVED_BYTE`] times
 /// the table's size, within these limits.
@@ -147,9 +152,11 @@ impl Journal {
         self.inner.lock().producer_persistence.is_incomplete
     }
 
-    /// Has the replica reopened.
-    pub(in crate::journal) fn note_outdated_producers(&self) {
+    /// Has the replica reopened with a table that is rebuilt from the log. Blocks.
+    pub(crate) fn outdate_producers(&self) -> io::Result<()> {
+        mark_outdated(self.io.disk.as_ref(), &self.dir)?;
         self.inner.lock().producer_persistence.is_incomplete = true;
+        Ok(())
     }
 
     /// The table for a snapshot that covers the log up to `applied`; empty if no producer ever wrote.

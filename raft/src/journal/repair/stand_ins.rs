@@ -3,9 +3,8 @@
 use std::io;
 
 use super::{Mend, MendError, RangeEnd, RepairBatch};
-use crate::disk::replace_file;
 use crate::journal::gap::{DamagedSegment, Gap, LogFiles};
-use crate::journal::producers::OUTDATED_FILE;
+use crate::journal::producers::mark_outdated;
 use crate::owner::ReplicaOwner;
 use crate::statelog::ControlKind;
 
@@ -35,17 +34,11 @@ impl Mend {
 
     /// Has the next start rebuild the producer table from the log, if that is about to get a gap in doubt.
     pub(super) fn outdate_producers(&self) -> io::Result<()> {
-        if self.casts_doubt {
-            replace_file(
-                self.plan.disk.as_ref(),
-                &self.plan.dir.join(OUTDATED_FILE),
-                &[],
-            )?;
-            self.journal
-                .iter()
-                .for_each(|journal| journal.note_outdated_producers());
+        match &self.journal {
+            _ if !self.casts_doubt => Ok(()),
+            Some(journal) => journal.outdate_producers(),
+            None => mark_outdated(self.plan.disk.as_ref(), &self.plan.dir),
         }
-        Ok(())
     }
 
     /// Leaves a gap for each wanted range that is trimmed, up to the first that is not. Nobody can read those offsets anyway. Blocks.

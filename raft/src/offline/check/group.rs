@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::{Checker, Failed, Fix, Item, Range, Verdict};
-use crate::consensus::repair::cut::FENCE_FILE;
+use crate::consensus::repair::{cut::FENCE_FILE, gaps::GAPS_FILE};
 use crate::journal::history::{self, Row};
 use crate::journal::integrity::damage::{BadRange, DamageMap, Sidecar};
 use crate::journal::recovery::Recovery;
@@ -139,6 +139,7 @@ impl Checker<'_> {
             history::KAFKA_BYTES_FILE,
             producers::OUTDATED_FILE,
             FENCE_FILE,
+            GAPS_FILE,
         ];
         let is_other = |name: &&String| !checked_when_used.contains(&name.as_str());
         for name in names.other.iter().filter(is_other) {

@@ -14,6 +14,7 @@ pub use crate::journal::gap::{Coordinator, Decision, Gap, LostMarker, MarkerOutc
 use super::give_up::{
     GiveUpError, RECOVER_FIRST, check_above_history, history_end, replayed_state,
 };
+use crate::consensus::repair::gaps::note_new_gaps;
 use crate::consensus::snapshot::{
     NEWEST_FILE_NAME, PREVIOUS_FILE_NAME, forget_outdated_producers, forget_producers,
 };
@@ -48,6 +49,8 @@ pub struct Gaps {
     segments: BTreeMap<SegmentName, DamagedSegment>,
     /// A state machine's snapshot, up to which the log is purged so that nobody replays a gap.
     purge: Option<LogPos>,
+    /// Whether the other replicas can be asked for their copies of the gaps.
+    is_compared: bool,
     cluster: ClusterMark,
     state: GroupState,
 }
@@ -165,6 +168,7 @@ impl Gaps {
             has_peers,
             segments,
             purge: snapshot.map(|snapshot| log_pos(&snapshot.last)),
+            is_compared: has_peers && known.has_version_9,
             cluster: files.cluster,
             gaps,
             state,
@@ -197,6 +201,10 @@ impl Gaps {
         }
         if self.gaps.iter().any(|gap| !gap.is_counted) {
             forget_producers(disk, &dir).map_err(wrap)?;
+        }
+        if self.is_compared {
+            let offsets = self.gaps.iter().map(|gap| gap.offsets.clone());
+            note_new_gaps(disk, &dir, offsets).map_err(wrap)?;
         }
         // Backwards, so that a crash leaves no missing segment between two that exist.
         for gaps in self

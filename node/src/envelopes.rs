@@ -12,10 +12,11 @@ use imprint_node_state::controller::mirrors;
 use imprint_node_state::controller::records;
 use imprint_node_state::controller::standby;
 use imprint_node_state::failure::{Failure, Reason};
-use imprint_node_state::forward::{ForwardReply, ForwardRequest, ops, wire};
+use imprint_node_state::forward::{ForwardReply, Forwarded, ops, wire};
+use imprint_node_state::replicated::StateMachine;
 use imprint_node_state::{consumer_groups, disk_space, formation};
 use imprint_proto::envelope::{self, Decoder, Envelope, Kind, Shape, Specimens};
-use imprint_proto::ids::{GroupId, NodeId};
+use imprint_proto::ids::NodeId;
 
 /// Every type.
 #[inline]
@@ -283,10 +284,7 @@ pub fn decoders() -> Vec<Decoder> {
         },
         Decoder {
             name: "the state of consumer groups",
-            read: |bytes| {
-                let shards = consumer_groups::Shards::default();
-                shards.machine(GroupId(1)).restore_state(bytes).is_ok()
-            },
+            read: |bytes| consumer_groups::GroupsState::restore(bytes).is_ok(),
             seeds: || {
                 vec![envelope::encode_checked(&full::<
                     consumer_groups::GroupsRecord,
@@ -295,7 +293,7 @@ pub fn decoders() -> Vec<Decoder> {
         },
         Decoder {
             name: "a forwarded call",
-            read: |bytes| ForwardRequest::decode(bytes).is_ok(),
+            read: |bytes| Forwarded::decode(bytes).is_ok(),
             seeds: forwarded,
         },
         Decoder {
@@ -340,7 +338,7 @@ fn commands() -> [Command; 10] {
 
 fn forwarded() -> Vec<Bytes> {
     let head = wire::RequestHead {
-        op: ops::Op::Send.number(),
+        op: imprint_node_state::forward::calls::Op::Send.number(),
         listener: "host".to_owned(),
         timeout_ms: 3000,
         hops_left: 1,

@@ -22,15 +22,11 @@ pub mod frame;
 pub mod ids;
 pub mod kafka;
 pub mod limits;
-#[doc(hidden)]
 pub mod pacing;
 pub mod packing;
-#[doc(hidden)]
 pub mod paging;
-#[doc(hidden)]
 pub mod unary;
 mod wire;
-#[doc(hidden)]
 pub mod xxh3;
 
 /// Generated gRPC messages, clients and servers of package `imprint.v1`.

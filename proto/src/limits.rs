@@ -47,9 +47,6 @@ pub const DEFAULT_MAX_HEADER_FIELD_BYTES: u32 = 255;
 /// Bytes of batches in a poll reply, unless the first batch alone is longer.
 pub const DEFAULT_MAX_POLL_BYTES: u64 = DEFAULT_MAX_BATCH_BYTES;
 
-/// Milliseconds that a poll may wait for data: below the idle time-outs of common proxies (60 s).
-pub const MAX_POLL_WAIT_MS: u32 = 30_000;
-
 /// Bytes of a topic's name: fits a file name of 255 bytes with a suffix.
 pub const MAX_TOPIC_NAME_BYTES: u32 = 249;
 
@@ -77,10 +74,6 @@ pub const MAX_PRODUCER_NAMES: usize = 10_000;
 /// Bytes of one frame's payload between nodes, before and after decompression: a batch at its
 /// ceiling and the envelope that carries it.
 pub const DEFAULT_MAX_FRAME_BYTES: u32 = (CEILING_MAX_BATCH_BYTES + 8 * MIB) as u32;
-
-/// Payloads below this many bytes are sent as they are, even where compression was asked for: the
-/// gain is less than a packet.
-pub const DEFAULT_COMPRESS_MIN_BYTES: usize = 1024;
 
 /// The nesting depth of envelopes. Our deepest type has four levels; the limit keeps a recursive type from overflowing the stack.
 pub const MAX_ENVELOPE_DEPTH: u32 = 32;

@@ -19,7 +19,6 @@ where
 }
 
 /// As [`all_pages`], but `step` folds each page into `state` as it arrives. It can stop early by returning the default token.
-#[doc(hidden)]
 pub async fn fold_pages<S, K, E, F>(mut state: S, mut step: impl FnMut(S, K) -> F) -> Result<S, E>
 where
     K: Default + PartialEq,

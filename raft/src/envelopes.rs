@@ -18,8 +18,9 @@ use crate::consensus::repair::wire as repair;
 use crate::consensus::snapshot::{self, DecodedSnapshot, SnapshotOwner};
 use crate::consensus::types::{self, AppRecord, Entry, Vote, decode_membership};
 use crate::consensus::volume_replacement;
+use crate::datadir::identity::Identity;
 use crate::datadir::suspect;
-use crate::identity::Identity;
+use crate::datadir::version_mark;
 use crate::journal::history;
 use crate::journal::integrity::{damage, digest};
 use crate::journal::producers::record as producers;
@@ -29,7 +30,6 @@ use crate::meta::MetaValue;
 use crate::rpc::{hello, liveness, relay};
 use crate::statelog::record::{self, Record};
 use crate::statelog::types as state;
-use crate::version_mark;
 
 /// Every type.
 #[inline]

@@ -5,7 +5,6 @@
 
 /// A deliberate mistake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Bug {
     /// An append is reported as synced right after its write.
     AckBeforeSync,
@@ -150,22 +149,16 @@ pub enum Bug {
     /// In an ordered queue, later messages pass a held one that the log no longer has.
     UnknownKeyBlocksNothing,
     /// A reopened state machine publishes the states that it replays.
-    #[doc(hidden)]
     StateGoesBack,
     /// A node deletes by its own view of the settings, without asking the controller's leader.
-    #[doc(hidden)]
     UnconfirmedRetention,
     /// A search by server time and a truncation trust batch headers without verifying their checksums.
-    #[doc(hidden)]
     UncheckedHeader,
     /// A partial repair of the active segment drops the zeros in which its last batch ends.
-    #[doc(hidden)]
     RepairDropsTrailingZeros,
     /// A leadership transfer does not tell a restarted target that its log matches.
-    #[doc(hidden)]
     TransferSkipsHeartbeat,
     /// Suspect replicas elect the longest log among the voters that are up.
-    #[doc(hidden)]
     SuspectsSkipAbsentVoter,
     /// A gap leaves a transaction open whose marker it may have held.
     GapLeavesTransactionOpen,

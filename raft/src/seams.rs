@@ -117,10 +117,6 @@ impl Session {
         });
     }
 
-    pub fn is_encrypted(&self) -> bool {
-        self.0.get().is_some()
-    }
-
     /// The name in the client's verified certificate, if it presented one.
     pub fn client_name(&self) -> Option<&str> {
         self.0.get()?.name.as_deref()

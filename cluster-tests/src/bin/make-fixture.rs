@@ -41,7 +41,9 @@ async fn main() -> ExitCode {
 
 async fn make(target: &Path) {
     let mut cluster = Cluster::start_kafka(&[producers::LIMIT]).await;
-    cluster.wait_version(imprint_node::version::LATEST).await;
+    cluster
+        .wait_version(imprint_node_state::version::LATEST)
+        .await;
     let topic = fixture::write_features(&mut cluster, Contents::LATEST).await;
     mirrored::write(&mut cluster).await;
     moved::write(&cluster).await;

@@ -33,7 +33,9 @@ async fn work(member: &Member, order: QueueOrder) {
 /// The peak resident memory of the nodes after a group has worked on the head of a backlog.
 async fn peak_with_backlog(backlog: u64, order: QueueOrder) -> u64 {
     let mut cluster = Cluster::start().await;
-    cluster.wait_version(imprint_node::version::LATEST).await;
+    cluster
+        .wait_version(imprint_node_state::version::LATEST)
+        .await;
     cluster.create_topic(TOPIC, &[]).await;
     let (producer, is_ordered) = (Member::new(&cluster, TOPIC, ""), order == QueueOrder::Key);
     // All other keys differ, so nothing may be kept for each key either.

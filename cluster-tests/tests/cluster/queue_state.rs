@@ -21,7 +21,9 @@ const TOPIC: &str = "jobs";
 
 async fn start() -> Cluster {
     let cluster = Cluster::start().await;
-    cluster.wait_version(imprint_node::version::LATEST).await;
+    cluster
+        .wait_version(imprint_node_state::version::LATEST)
+        .await;
     cluster
 }
 
@@ -57,7 +59,9 @@ async fn wait_drained(member: &Member, end: u64) {
 async fn locks_counts_and_acceptances_survive_the_loss_of_every_node_and_a_move() {
     let mut cluster = Cluster::prepare_growing(4, 0).await;
     cluster.start_all().await;
-    cluster.wait_version(imprint_node::version::LATEST).await;
+    cluster
+        .wait_version(imprint_node_state::version::LATEST)
+        .await;
     let first = member(&cluster, TOPIC, &[]).await;
     first.produce(0..6).await;
     first.receive(4).await;
@@ -253,7 +257,9 @@ async fn long_after_a_recovery_new_messages_at_lost_offsets_are_delivered() {
     let mut cluster = Cluster::prepare_growing(5, 0).await;
     cluster.set(&[("IMPRINT_BALANCE_LEADERS", "false")]);
     cluster.start_all().await;
-    cluster.wait_version(imprint_node::version::LATEST).await;
+    cluster
+        .wait_version(imprint_node_state::version::LATEST)
+        .await;
     let first = member(&cluster, TOPIC, &[]).await;
     first.produce(0..2).await;
     first.receive(2).await;

@@ -1,6 +1,4 @@
 //! A node's request handling, independent of any protocol, and its background work.
-//!
-//! This crate is a layer of `imprint-node`, which re-exports what is released. Nothing else here is stable.
 
 #![allow(
     rustdoc::private_intra_doc_links,

@@ -1,6 +1,4 @@
 //! A node's listeners, its assembly, and the programs that run one.
-//!
-//! This crate is a layer of `imprint-node`, which re-exports what is released. Nothing else here is stable.
 
 #![allow(
     rustdoc::private_intra_doc_links,

@@ -80,8 +80,7 @@ pub fn run(args: ServeArgs) -> ExitCode {
     if args.print_config {
         return print_config(&config::print(&config, &written));
     }
-    let settings = config::Settings::of(&written);
-    if let Err(problem) = config::check_exposure(&config, &with_saved_logins(&config, &settings)) {
+    if let Err(problem) = config::check_exposure(&config, &with_saved_logins(&config)) {
         say(problem);
         return ExitCode::from(EXIT_CONFIG);
     }
@@ -89,10 +88,10 @@ pub fn run(args: ServeArgs) -> ExitCode {
         say(error);
         return ExitCode::from(EXIT_DATA_DIR);
     }
-    match crate::support::runtime::for_node(settings.get(keys::WORKER_THREADS)) {
+    match crate::support::runtime::for_node(config.settings.get(keys::WORKER_THREADS)) {
         Ok(runtime) => {
             let exit_on_panic = ExitOnPanic::install();
-            let code = runtime.block_on(serve(config, settings));
+            let code = runtime.block_on(serve(config));
             drop(exit_on_panic);
             // All is closed and synced: a blocking thread that still reads must not hold the process.
             runtime.shutdown_timeout(LAST_WAIT);
@@ -106,7 +105,8 @@ pub fn run(args: ServeArgs) -> ExitCode {
 }
 
 /// The node's settings, with `auth.required` if its cluster had that when it last ran.
-fn with_saved_logins(config: &NodeConfig, settings: &config::Settings) -> config::Settings {
+fn with_saved_logins(config: &NodeConfig) -> config::Settings {
+    let settings = &config.settings;
     let (saved, path) = (
         cluster_settings::load(&RealDisk, &config.data_dir),
         keys::AUTH_REQUIRED.path,
@@ -147,11 +147,11 @@ fn print_config(text: &str) -> ExitCode {
 
 impl Seams {
     /// The machine's disk, network, clock and randomness, on the current runtime.
-    pub(crate) async fn real(config: &NodeConfig, settings: &config::Settings) -> Self {
+    pub(crate) async fn real(config: &NodeConfig) -> Self {
         let offload = RealOffload::new(tokio::runtime::Handle::current());
         Self {
             io: Io::new(Arc::new(RealDisk), Arc::new(offload), Arc::new(SystemClock)),
-            net: Arc::new(DualStack::for_node(config, settings).await),
+            net: Arc::new(DualStack::for_node(config, &config.settings).await),
             entropy: Arc::new(SystemEntropy),
             open_meta: crate::node::open_sled,
         }
@@ -159,8 +159,8 @@ impl Seams {
 }
 
 /// The real world; a failed write or sync ends the process, since nothing more can be promised.
-async fn seams(config: &NodeConfig, settings: &config::Settings) -> Seams {
-    let mut seams = Seams::real(config, settings).await;
+async fn seams(config: &NodeConfig) -> Seams {
+    let mut seams = Seams::real(config).await;
     seams.io = seams
         .io
         .with_fatal_hook(Arc::new(|_| logging::exit(EXIT_DISK)));
@@ -187,7 +187,7 @@ fn watch_for_stuck_disk(io: Io, limit: Duration) -> io::Result<()> {
     thread.spawn(watch).map(drop)
 }
 
-async fn serve(mut config: NodeConfig, settings: config::Settings) -> ExitCode {
+async fn serve(mut config: NodeConfig) -> ExitCode {
     let mut stop = match survive_hangups().and_then(|()| StopSignals::listen()) {
         Ok(stop) => stop,
         Err(error) => {
@@ -199,10 +199,10 @@ async fn serve(mut config: NodeConfig, settings: config::Settings) -> ExitCode {
         node = config.node_id.0,
         version = crate::node::VERSION,
         data_dir = %config.data_dir.display(),
-        memory_limit = settings.text(keys::LIMITS_MEMORY_BYTES.path),
+        memory_limit = config.settings.text(keys::LIMITS_MEMORY_BYTES.path),
         "starting"
     );
-    let seams = seams(&config, &settings).await;
+    let seams = seams(&config).await;
     let connections = config.limits.max_connections + RpcConfig::default().max_connections;
     let need = Need::of(seams.io.disk.as_ref(), &config.data_dir, connections);
     let open_files = file_limit::raise();
@@ -216,7 +216,7 @@ async fn serve(mut config: NodeConfig, settings: config::Settings) -> ExitCode {
         tracing::error!(%error, "can't start the disk watchdog");
         return ExitCode::from(EXIT_FAILED);
     }
-    let node = match Node::start_with(config, settings, seams).await {
+    let node = match Node::start(config, seams).await {
         Ok(node) => node,
         Err(error) => return failed(&error),
     };

@@ -84,7 +84,7 @@ pub enum Command {
     #[command(
         after_help = "With --context NAME, the cluster is saved as that context for as long as it runs. Commands that name the context then reach no other cluster."
     )]
-    Dev(imprint_node_server::dev::DevCommand),
+    Dev(imprint_node_server::dev::DevArgs),
     /// Create, list, describe, change, trim and delete topics
     #[command(subcommand)]
     Topic(super::topic::TopicCommand),

@@ -8,7 +8,6 @@
 //!
 //! A command family is a variant of `args::Command` and a module with its own arguments and `run`. One that makes admin calls
 //! declares and runs its subcommands in one file, like `user`.
-//! These types are private, so they can grow; only `ServeArgs` and `DevArgs` are public API.
 //!
 //! What this module must not know: anything of a node's inside. `serve` and `dev` are handed their
 //! arguments; `log` looks at files through `imprint_raft::offline`; every other command is a client like
@@ -86,10 +85,9 @@ pub fn main() -> ExitCode {
     }
     match cli.command {
         Command::Serve(args) => imprint_node_server::serve::run(args),
-        Command::Dev(args) => imprint_node_server::dev::run_command(
-            args,
-            cli.global.connection.context_name.as_deref(),
-        ),
+        Command::Dev(args) => {
+            imprint_node_server::dev::run(args, cli.global.connection.context_name.as_deref())
+        }
         Command::Tls(command) => ended(&cli.global, tls::run(cli.global.output, command)),
         Command::Context(command) => ended(&cli.global, contexts::run(&cli.global, command)),
         Command::Log(args) => ended(&cli.global, log::run(&cli.global, args)),

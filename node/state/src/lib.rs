@@ -1,6 +1,4 @@
 //! What a node knows, below request handling: the cluster's metadata, the replicated state machines, policies and settings.
-//!
-//! This crate is a layer of `imprint-node`, which re-exports what is released. Nothing else here is stable.
 
 #![allow(
     rustdoc::private_intra_doc_links,

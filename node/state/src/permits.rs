@@ -44,7 +44,6 @@ impl Budget {
     }
 
     /// A budget for all connections.
-    #[doc(hidden)]
     pub fn shared(limit: u64) -> Arc<Self> {
         Self::with_reserve(limit, limit / 16)
     }
@@ -69,7 +68,6 @@ impl Budget {
     }
 
     /// Whether a claim of `bytes` fits now.
-    #[doc(hidden)]
     pub fn has_room(&self, bytes: u64) -> bool {
         self.used().saturating_add(self.room_for(bytes)) <= self.limit
     }
@@ -88,7 +86,6 @@ impl Budget {
     }
 
     /// Completes once claims wait that what is free does not cover, and over half is in use. Safe to cancel.
-    #[doc(hidden)]
     pub async fn until_exhausted(&self) {
         let mut awaited = self.awaited.subscribe();
         let is_short = |bytes: &u64| {
@@ -103,7 +100,6 @@ impl Budget {
     ///
     /// Each takes a quarter of what the others leave of the first half. So replies shrink as readers are added, and the second half is
     /// reached only when they are all small.
-    #[doc(hidden)]
     pub fn reply_bytes(&self, own: u64) -> u64 {
         let others = self.used().saturating_sub(own);
         ((self.limit / 2).saturating_sub(others) / 4).max(self.limit / 512)
@@ -111,7 +107,6 @@ impl Budget {
 
     /// Takes `bytes` if they fit, or if half of the budget is free. Replies leave about half, so a larger claim might never fit.
     /// At most one permit for more than half is granted at a time.
-    #[doc(hidden)]
     pub fn take_for_work(self: &Arc<Self>, bytes: u64) -> Option<Permit> {
         let room = self.room_for_work(bytes);
         let permit = self.take_if_free(bytes, room)?;
@@ -123,14 +118,12 @@ impl Budget {
     }
 
     /// As [`Budget::take_for_work`], waiting until it is granted. Safe to cancel.
-    #[doc(hidden)]
     pub async fn take_for_work_when_free(self: &Arc<Self>, bytes: u64) -> Permit {
         self.wait_for(bytes, |budget| budget.take_for_work(bytes))
             .await
     }
 
     /// The most that [`Budget::take_for_work`] has granted beyond half of the budget.
-    #[doc(hidden)]
     pub fn largest_excess(&self) -> u64 {
         self.largest_excess.load(Ordering::Relaxed)
     }
@@ -241,13 +234,11 @@ impl Permit {
         self.bytes = bytes;
     }
 
-    #[doc(hidden)]
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// Keeps this permit for as long as `bytes`, a part of the buffer that it stands for, are in use.
-    #[doc(hidden)]
     pub fn lend(self: &Arc<Self>, bytes: Bytes) -> Bytes {
         Bytes::from_owner(Lent {
             bytes,
@@ -283,7 +274,6 @@ pub struct AppendPermit {
 
 impl AppendPermit {
     /// Replaces an estimate by the batch's real size.
-    #[doc(hidden)]
     pub fn settle(&mut self, bytes: u64) {
         self.node.settle(bytes);
         self.partition.settle(bytes);
@@ -378,7 +368,6 @@ impl AppendBudgets {
         Arc::clone(partitions.entry(id).or_insert_with(fresh))
     }
 
-    #[doc(hidden)]
     pub fn retain(&self, keep: impl Fn(u64) -> bool) {
         self.partitions.lock().retain(|id, _| keep(*id));
     }

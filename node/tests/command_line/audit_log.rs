@@ -3,7 +3,7 @@
 use super::serve::{Served, loopback, until_logged};
 use super::*;
 use imprint_corpus::eventually;
-use imprint_node::dev;
+use imprint_node_server::dev;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };

@@ -17,8 +17,8 @@ mod suggestions;
 mod support_bundle;
 
 use super::*;
-use imprint_node::config::Settings;
-use imprint_node::dev::{self, DevCluster};
+use imprint_node_server::dev::{self, DevCluster};
+use imprint_node_state::config::{NodeConfig, Settings};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -40,10 +40,13 @@ impl Live {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let dir = TempDir::new().unwrap();
         let configs = dev::configs(dir.path(), ports).into_iter();
-        let configs = configs.map(|config| (config, Settings::from_pairs(settings).unwrap()));
-        imprint_node::file_limit::raise();
+        let configs = configs.map(|config| NodeConfig {
+            settings: Settings::from_pairs(settings).unwrap(),
+            ..config
+        });
+        imprint_node_state::file_limit::raise();
         // Nodes wait for each other without a limit.
-        let start = DevCluster::start_with(configs.collect());
+        let start = DevCluster::start(configs.collect());
         let start = async { tokio::time::timeout(Duration::from_secs(120), start).await };
         let cluster = runtime.block_on(start).expect("ready in time").unwrap();
         Live {

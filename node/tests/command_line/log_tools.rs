@@ -1,7 +1,7 @@
 //! `imprint log` on the directory of a node that was killed: output and exit status.
 
-use imprint_node::version::LATEST;
-use imprint_raft::version_mark::{self, Mark};
+use imprint_node_state::version::LATEST;
+use imprint_raft::datadir::version_mark::{self, Mark};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};

@@ -2,7 +2,8 @@
 
 use super::*;
 use imprint_corpus::eventually;
-use imprint_node::{config::ServeArgs, dev};
+use imprint_node_server::dev;
+use imprint_node_state::config::ServeArgs;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
 use std::net::TcpStream;
@@ -222,7 +223,7 @@ fn a_panic_ends_the_process_unless_it_is_contained() {
     const AS_NODE: &str = "TEST_AS_NODE";
     if std::env::var_os(AS_NODE).is_some() {
         std::thread::spawn(panic_on_request);
-        imprint_node::serve::run(ServeArgs::default());
+        imprint_node_server::serve::run(ServeArgs::default());
         return;
     }
     let log = tempfile::NamedTempFile::new().unwrap();

@@ -3,14 +3,16 @@
 use crate::meter::{Meter, Metered, MeteredBucket};
 pub use crate::simulated::until;
 use crate::simulated::{Outside, with_paused_time};
-use imprint_node::{
-    config::{HostPort, NodeConfig, Settings},
+use imprint_node_core::core::calls::Unary;
+use imprint_node_server::{
     dev::DevCluster,
-    failure::Failure,
     node::{Node, RunningNode, Seams},
 };
-use imprint_node_core::core::calls::Unary;
-use imprint_node_state::request::context::CallContext;
+use imprint_node_state::request::CallContext;
+use imprint_node_state::{
+    config::{HostPort, NodeConfig, Settings},
+    failure::Failure,
+};
 use imprint_proto::{ids::NodeId, v1};
 use imprint_raft::{
     disk::{Disk, InlineOffload, Io, SimDisk, WarmFiles},
@@ -93,7 +95,11 @@ impl Cluster {
                 open_meta: |_| Ok(Arc::new(MemMeta::default())),
             };
             let (config, settings) = config(node);
-            let started = Node::start_with_bucket(config, settings, seams, self.bucket.clone());
+            let started = Node::start_with_bucket(
+                NodeConfig { settings, ..config },
+                seams,
+                self.bucket.clone(),
+            );
             self.running.insert(node, (process, started.await.unwrap()));
         }
         for node in nodes {

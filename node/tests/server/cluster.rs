@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use imprint_corpus::eventually;
-use imprint_node::dev::{DevCluster, Ports, configs, ports};
+use imprint_node_server::dev::{DevCluster, Ports, configs, ports};
 use imprint_proto::{
     batch::{BatchBuilder, Message, StampedBatch, split_batches},
     limits::BatchLimits,

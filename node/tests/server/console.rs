@@ -180,7 +180,7 @@ async fn a_search_skips_aborted_messages_and_stops_at_an_open_transaction() {
 async fn a_disabled_console_serves_nothing() {
     let broker = Broker::start_with(1, &[("console.enabled", "false")]).await;
     let headers = format!("{OWN_HEADERS}Accept: text/html\r\n");
-    for path in imprint_node::listener::http::paths() {
+    for path in imprint_node_server::listener::http::paths() {
         let (status, body) = request(&broker, path, &headers).await;
         assert_eq!(status == 404, path.starts_with("/console/"), "{path}");
         assert!(!body.contains("doctype"), "{path}");
@@ -285,7 +285,7 @@ async fn reads_are_bounded_and_say_which_offsets_they_cover() {
 
 #[test]
 fn latencies_are_counted_up_to_and_including_each_bound() {
-    let metrics = imprint_node::metrics::Metrics::new("0");
+    let metrics = imprint_node_state::metrics::Metrics::new("0");
     for micros in [0, 100, 101, 200, 401, 60_000_000] {
         metrics.synced(Duration::from_micros(micros));
     }

@@ -2,7 +2,7 @@
 //! The parts of `core` follow the order in its header.
 //! Only the listed files add methods to `Core`, and to raft's `Group`, `Groups` and `Journal`.
 //!
-//! Dependencies are read from the paths in the source. Comments, tests and hidden re-exports of former paths don't count.
+//! Dependencies are read from the paths in the source. Comments and tests don't count.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::{fs, path::Path};
@@ -73,10 +73,7 @@ fn used_by(scope: &Scope<'_>, path: &Path, depth: usize, used: &mut BTreeSet<Str
             .for_each(|entry| used_by(scope, &entry.expect("listed").path(), depth + 1, used));
     }
     let up_to_root = "super::".repeat(depth - usize::from(name == "mod"));
-    for code in statements(path)
-        .iter()
-        .filter(|code| !code.contains("#[doc(hidden)] pub use"))
-    {
+    for code in &statements(path) {
         if up_to_root.is_empty() {
             let paths = code.split("::").zip(code.split("::").skip(1));
             used.extend(paths.filter_map(|(before, _)| Some(words(before).last()?.to_owned())));
@@ -177,7 +174,7 @@ fn a_cycle_is_found_through_use_trees_relative_paths_and_re_exports() {
         ("a.rs", "use crate::{d::{c, D}, b::B};"),
         ("b.rs", "fn f() { super::c::g() }"),
         ("c.rs", "use crate::A;"),
-        ("d.rs", "// crate::a\n#[doc(hidden)]\npub use crate::b::B;"),
+        ("d.rs", "// crate::a"),
     ] {
         fs::write(src.path().join(file), code).expect("written");
     }
@@ -343,7 +340,7 @@ fn only_the_listed_files_extend_the_raft_group() {
     let allowed = [
         "consensus/freshness.rs",
         "consensus/group.rs",
-        "consensus/history/released.rs",
+        "consensus/history/group.rs",
         "consensus/integrity/compare.rs",
         "consensus/integrity/eligibility.rs",
         "consensus/integrity/longest_log.rs",

@@ -2,9 +2,9 @@
 
 use async_trait::async_trait;
 use imprint_corpus::eventually;
-use imprint_node::config::{HostPort, NodeConfig};
-use imprint_node::dev::{Ports, configs, ports};
-use imprint_node::node::{Node, RunningNode, Seams};
+use imprint_node_server::dev::{Ports, configs, ports};
+use imprint_node_server::node::{Node, RunningNode, Seams};
+use imprint_node_state::config::{HostPort, NodeConfig};
 use imprint_proto::ids::NodeId;
 use imprint_raft::seams::{BoxStream, Listener, Net, SystemClock, TcpNet};
 use parking_lot::Mutex;
@@ -114,7 +114,7 @@ async fn names_that_do_not_resolve_are_waited_for_and_a_stranger_at_an_old_addre
 
     // Its container goes, and one of another cluster gets its address, while the name still leads there.
     running.shutdown().await;
-    let mut other = imprint_node::dev::configs(&data.path().join("other"), &ports[2..3]);
+    let mut other = imprint_node_server::dev::configs(&data.path().join("other"), &ports[2..3]);
     other[0].node_id = NodeId(3);
     // It is never ready: an empty cluster of one refuses clients while another expects a member at its address.
     let stranger = start(other.remove(0), &Names::default()).await;

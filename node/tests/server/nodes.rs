@@ -1,10 +1,12 @@
 //! Starts the nodes of the other tests, and checks that an ended node leaves nothing in their process.
 
-use imprint_node::{
-    config::{NodeConfig, Settings},
+use imprint_node_server::{
     dev::{DevCluster, Ports},
-    file_limit,
     node::{Node, RunningNode, Seams, open_sled},
+};
+use imprint_node_state::{
+    config::{NodeConfig, Settings},
+    file_limit,
 };
 use imprint_raft::{
     disk::{Io, RealDisk, RealOffload},
@@ -33,11 +35,15 @@ pub async fn start(configs: Vec<NodeConfig>) -> DevCluster {
     start_with(configs.into_iter().map(with_settings).collect()).await
 }
 
-/// As [`DevCluster::start_with`], but fails if a node does not get ready.
+/// As [`DevCluster::start`], but fails if a node does not get ready.
 pub async fn start_with(configs: Vec<(NodeConfig, Settings)>) -> DevCluster {
     let mut nodes = Vec::new();
     for (config, settings) in configs {
-        let node = Node::start_with(config, settings, seams(Arc::new(SystemClock))).await;
+        let node = Node::start(
+            NodeConfig { settings, ..config },
+            seams(Arc::new(SystemClock)),
+        )
+        .await;
         nodes.push(node.expect("started"));
     }
     futures_util::future::join_all(nodes.iter().map(wait_ready)).await;
@@ -112,7 +118,7 @@ mod release {
     }
 
     /// The nodes must release their memory and files while clients are still there, and the rest once those are gone.
-    async fn check_release(end: impl AsyncFnOnce(imprint_node::dev::DevCluster)) {
+    async fn check_release(end: impl AsyncFnOnce(imprint_node_server::dev::DevCluster)) {
         let before = descriptors();
         let mut broker = Broker::start_with(3, &[]).await;
         let topic = imprint_client::NewTopic {
@@ -128,7 +134,7 @@ mod release {
             let (core, groups) = (node.core(), node.raft_groups());
             (Arc::downgrade(core), Arc::downgrade(groups))
         }));
-        end(imprint_node::dev::DevCluster { nodes }).await;
+        end(imprint_node_server::dev::DevCluster { nodes }).await;
         let users = || {
             Vec::from_iter(
                 parts

@@ -2,11 +2,8 @@
 
 use super::nodes::{hold, start};
 use imprint_corpus::eventually;
-use imprint_node::{
-    config::NodeConfig,
-    dev::{DevCluster, configs, ports},
-    request::CallContext,
-};
+use imprint_node_server::dev::{DevCluster, configs, ports};
+use imprint_node_state::{config::NodeConfig, request::CallContext};
 use imprint_proto::v1;
 use serde_json::Value;
 use std::{
@@ -51,7 +48,7 @@ async fn wait_missed(cluster: &DevCluster, index: usize) {
 }
 
 fn context() -> CallContext {
-    CallContext::new("default", Duration::from_secs(30))
+    CallContext::node(Duration::from_secs(30))
 }
 
 async fn write(cluster: &DevCluster) {
@@ -66,7 +63,7 @@ async fn write(cluster: &DevCluster) {
     };
     cluster.nodes[0]
         .core()
-        .send_text(request, &context())
+        .call(request, &context())
         .await
         .expect("committed");
 }
@@ -160,9 +157,7 @@ async fn wait_ready_waits_for_internal_topics() {
             offsets: offsets.collect(),
             ..Default::default()
         };
-        core.commit_offsets(request, &context())
-            .await
-            .expect("committed");
+        core.call(request, &context()).await.expect("committed");
     };
     commit().await;
     succeeds(&nodes[0], "cluster wait-ready");

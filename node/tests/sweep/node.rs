@@ -2,13 +2,13 @@
 
 use crate::simulated::{Outside, until};
 use bytes::Bytes;
-use imprint_node::{
-    config::{HostPort, NodeConfig, Settings},
+use imprint_node_core::core::calls::Unary;
+use imprint_node_server::{
     dev::DevCluster,
     node::{Node, RunningNode, Seams},
 };
-use imprint_node_core::core::calls::Unary;
-use imprint_node_state::request::context::CallContext;
+use imprint_node_state::config::{HostPort, NodeConfig, Settings};
+use imprint_node_state::request::CallContext;
 use imprint_proto::{
     batch::{BatchBuilder, HeaderValue, Message, ProducerStamp, UserHeader},
     ids::NodeId,
@@ -119,7 +119,13 @@ impl Single {
             entropy: outside.clone(),
             open_meta: |_| Ok(Arc::new(MemMeta::default())),
         };
-        let started = Node::start_with(config, Settings::from_pairs(&settings).unwrap(), seams);
+        let started = Node::start(
+            NodeConfig {
+                settings: Settings::from_pairs(&settings).unwrap(),
+                ..config
+            },
+            seams,
+        );
         let running = started.await.unwrap();
         running.wait_ready().await.unwrap();
         let groups = running.raft_groups();

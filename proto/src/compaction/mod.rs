@@ -15,7 +15,6 @@ mod records;
 mod rewrite;
 
 pub use crate::batch::packed::empty_batches;
-#[doc(hidden)]
 pub use crate::batch::packed::{bare_batch_like, empty_batch_like};
 pub use filler::{filler, filler_length, is_filler};
 pub use records::{Record, for_each_digest, for_each_record};

@@ -143,10 +143,3 @@ rules! {
     NegativeDuration = "duration";
     TooDeep = "depth";
 }
-
-impl EnvelopeError {
-    /// Whether the cause is incompatible versions of writer and reader, rather than damaged bytes.
-    pub const fn is_version_mismatch(&self) -> bool {
-        matches!(self, Self::WriterTooNew { .. } | Self::WriterTooOld { .. })
-    }
-}

@@ -142,15 +142,6 @@ impl Header {
     }
 }
 
-/// The version that this build writes, and the newest that it understands: [`Envelope::VERSION`].
-pub const fn spoken<T: Envelope>() -> u8 {
-    T::VERSION
-}
-
-/// The types that this build writes at an older version than the declared one: none.
-#[doc(hidden)]
-pub const PREVIOUS_VERSIONS: &[(&str, &str, u8)] = &[];
-
 /// Encodes the value in a plain envelope.
 pub fn encode<T: Envelope>(value: &T) -> Bytes {
     encode_as(value, T::VERSION)

@@ -18,7 +18,6 @@ mod pieces;
 mod render;
 pub mod requests;
 pub mod responses;
-#[doc(hidden)]
 pub mod share;
 pub mod share_offsets;
 mod stored;
@@ -50,7 +49,6 @@ const MAGIC: u8 = 2;
 const LENGTH_COVERS: usize = 12;
 const CRC_COVERS: usize = 21;
 /// The producer id, which the epoch follows.
-#[doc(hidden)]
 pub const PRODUCER_AT: usize = 43;
 const RECORDS_AT: usize = crate::limits::KAFKA_HEADER_LEN;
 

@@ -85,7 +85,6 @@ pub fn check(key: ApiKey, version: i16, response: &[u8]) -> Result<usize, Respon
 }
 
 /// A response of every supported API and version, with two elements in each array: seeds for tests and fuzzers.
-#[doc(hidden)]
 pub fn specimens() -> Vec<(ApiKey, i16, Vec<u8>)> {
     let of = |api: &Api, version| {
         let parts = [&[I32], api.fields];

@@ -74,6 +74,9 @@ pub enum ProposeError {
     /// The batch was not stored: it failed the idempotent producer checks.
     #[error(transparent)]
     Producer(ProducerRefusal),
+    /// The batch was not stored: it failed the transaction checks.
+    #[error(transparent)]
+    Transaction(TransactionRefusal),
     /// The batch or trim was rejected for the given reason, and had no effect.
     #[error("the append refused the batch: {0}")]
     Refused(String),
@@ -89,13 +92,6 @@ pub enum ProposeError {
     /// The replica has stopped.
     #[error("the replica has stopped: {0}")]
     Stopped(String),
-}
-
-/// A proposal's result. A transaction refusal is the inner error, since [`ProposeError`] is exhaustive and could only hold its text.
-pub type Appended = Result<Result<Proposed, TransactionRefusal>, ProposeError>;
-
-pub(super) fn refusal_as_text(appended: Appended) -> Result<Proposed, ProposeError> {
-    appended?.map_err(|refusal| ProposeError::Refused(refusal.to_string()))
 }
 
 /// Why a linearizable read can't be served here.
@@ -212,7 +208,6 @@ impl Group {
     }
 
     /// Lookups by server time, which read nothing when they are repeated.
-    #[doc(hidden)]
     pub fn times(self: &Arc<Self>) -> Times<'_> {
         Times(self)
     }
@@ -312,19 +307,9 @@ impl Group {
         expected_offset: Option<u64>,
         deadline: Instant,
     ) -> Result<Proposed, ProposeError> {
-        refusal_as_text(self.append(batch, expected_offset, deadline).await)
-    }
-
-    /// As [`Group::propose`], with a typed transaction refusal.
-    pub async fn append(
-        &self,
-        batch: AdmittedBatch,
-        expected_offset: Option<u64>,
-        deadline: Instant,
-    ) -> Appended {
         let messages = batch.span();
         if let Some(known) = self.outcome_from_producer_state(&batch) {
-            return known.map(Ok);
+            return known;
         }
         if self.is_out_of_space() && !self.may_use_reserved_space(batch.marker(), batch.frames()) {
             return Err(ProposeError::NoRoom);
@@ -335,7 +320,7 @@ impl Group {
             turn: None,
         };
         let (epoch, applied) = self.propose_and_wait(record, deadline).await?;
-        to_appended(epoch, messages, applied)
+        to_proposed(epoch, messages, applied)
     }
 
     /// The outcome, if committed producer state already decides it. This keeps retries from adding entries to the log.
@@ -418,7 +403,6 @@ impl Group {
 
     /// Makes all replicas forget the producers of a restored log that ends at offset `end`. Has no effect once a producer has
     /// written after it. Every node must support logical version 4.
-    #[doc(hidden)]
     pub async fn forget_producers(&self, end: u64, deadline: Instant) -> Result<(), ProposeError> {
         let entry = || AppRecord::Void(crate::journal::producers::forget_entry(end));
         self.propose_and_wait(entry, deadline).await.map(drop)
@@ -541,24 +525,28 @@ fn duplicate_result(epoch: u64, messages: u32, stored: StoredBefore) -> Proposed
     }
 }
 
-pub(super) fn to_appended(epoch: u64, messages: u32, applied: Applied) -> Appended {
+pub(super) fn to_proposed(
+    epoch: u64,
+    messages: u32,
+    applied: Applied,
+) -> Result<Proposed, ProposeError> {
     match applied {
         Applied::Batch {
             base_offset,
             next_offset,
             base_timestamp_us,
             reply,
-        } => Ok(Ok(Proposed {
+        } => Ok(Proposed {
             base_offset,
             last_offset: next_offset.saturating_sub(1),
             timestamp_us: base_timestamp_us,
             epoch,
             reply,
             duplicate: false,
-        })),
+        }),
         Applied::Voided(outcome) => Err(match VoidOutcome::decode(outcome) {
             Ok(VoidOutcome::Repeat(stored)) => {
-                return Ok(Ok(duplicate_result(epoch, messages, stored)));
+                return Ok(duplicate_result(epoch, messages, stored));
             }
             Ok(VoidOutcome::Producer(why)) => ProposeError::Producer(why),
             Ok(VoidOutcome::OffsetMismatch { expected, next }) => {
@@ -568,7 +556,7 @@ pub(super) fn to_appended(epoch: u64, messages: u32, applied: Applied) -> Append
                 "the batch is older than all that the partition remembers of its producer".into(),
             ),
             Ok(VoidOutcome::Other { kind }) => match TransactionRefusal::of_kind(kind) {
-                Some(refusal) => return Ok(Err(refusal)),
+                Some(refusal) => ProposeError::Transaction(refusal),
                 None => ProposeError::Refused(format!("unknown reason {kind}")),
             },
             Ok(other) => ProposeError::Refused(format!("{other:?}")),

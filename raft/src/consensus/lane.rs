@@ -18,9 +18,7 @@ use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
 use tokio::time::Instant;
 
-use super::group::{
-    Appended, Group, ProposeError, Proposed, deposed, propose_error, refusal_as_text, to_appended,
-};
+use super::group::{Group, ProposeError, Proposed, deposed, propose_error, to_proposed};
 use super::types::{AppRecord, CommittedLeaderId, TypeConfig};
 use crate::journal::Row;
 
@@ -150,11 +148,14 @@ impl Lane {
         })
     }
 
-    /// As [`Submitted::appended`], but ends with an unknown outcome once this replica is deposed and cannot learn the result.
-    pub fn outcome_of(&self, submitted: Submitted) -> impl Future<Output = Appended> + use<> {
+    /// As [`Submitted::outcome`], but ends with an unknown outcome once this replica is deposed and cannot learn the result.
+    pub fn outcome_of(
+        &self,
+        submitted: Submitted,
+    ) -> impl Future<Output = Result<Proposed, ProposeError>> + use<> {
         let (group, term) = (Arc::clone(&self.group), self.term);
         async move {
-            let outcome = group.unless_deposed(term, submitted.appended()).await;
+            let outcome = group.unless_deposed(term, submitted.outcome()).await;
             outcome.unwrap_or_else(|| Err(deposed()))
         }
     }
@@ -180,13 +181,8 @@ impl Submitted {
     /// # Errors
     /// The same as for [`Group::propose`].
     pub async fn outcome(self) -> Result<Proposed, ProposeError> {
-        refusal_as_text(self.appended().await)
-    }
-
-    /// As [`Submitted::outcome`], with a typed transaction refusal.
-    pub async fn appended(self) -> Appended {
         let (answer, messages, deadline) = match self {
-            Self::Known(stored) => return Ok(Ok(stored)),
+            Self::Known(stored) => return Ok(stored),
             Self::UnderWay {
                 answer,
                 messages,
@@ -196,7 +192,7 @@ impl Submitted {
         match tokio::time::timeout_at(deadline, answer).await {
             Ok(Ok(Ok(response))) => {
                 let epoch = response.log_id.leader_id.term;
-                to_appended(epoch, messages, response.data)
+                to_proposed(epoch, messages, response.data)
             }
             Ok(Ok(Err(error))) => Err(propose_error(RaftError::APIError(error))),
             Ok(Err(_)) => Err(ProposeError::Stopped(

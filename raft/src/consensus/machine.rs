@@ -61,7 +61,6 @@ pub trait Machine: Send + Sync + 'static {
 
     /// Says that the state is now as of the entry at `pos`. Follows each restored snapshot, each batch, and a leader's first entry.
     /// A reopened replica replays its log, and this tells it when its observers may see the state again.
-    #[doc(hidden)]
     fn reached(&mut self, _pos: LogPos) {}
 }
 

@@ -23,7 +23,6 @@ mod freshness;
 mod group;
 mod groups;
 mod hints;
-#[doc(hidden)]
 pub mod history;
 mod inbound;
 mod integrity;
@@ -53,7 +52,7 @@ mod tests;
 pub(crate) use membership::volume_replacement;
 
 pub use dispatch::RaftDispatcher;
-pub use group::{Appended, Group, LinearizeError, ProposeError, Proposed, RESERVE_COMMAND_ID};
+pub use group::{Group, LinearizeError, ProposeError, Proposed, RESERVE_COMMAND_ID};
 pub use groups::{GroupSpec, Groups, NewGroupsError, OpenGroupError};
 pub use integrity::scrub::ScrubConfig;
 pub use lane::{Lane, Submitted};
@@ -65,6 +64,5 @@ pub use membership::volume_replacement::RenewError;
 pub use repair::{DownGroup, RepairCounts, cut::FENCE_COMMAND_ID};
 pub use runtime::seed_this_thread;
 pub use settings::GroupsConfig;
-#[doc(hidden)]
 pub use times::Times;
 pub use types::ReplicaNode;

@@ -26,12 +26,12 @@ use super::codec::{LogIdWire, optional_log_id_from_wire, optional_log_id_to_wire
 use super::types::{
     LogId, StoredMembership, TypeConfig, decode_membership, encode_membership, log_pos,
 };
+use crate::datadir::identity::ClusterMark;
+use crate::datadir::quarantine::Quarantine;
 use crate::disk::{Disk, parent, read_file, read_if_there, replace_file};
-use crate::identity::ClusterMark;
 use crate::journal::history::{Catalog, ManifestError};
 use crate::journal::quarantine::{self, QuarantineReason};
 use crate::journal::{Cut, LogPos, RollSettings, StartCut, producers};
-use crate::quarantine::Quarantine;
 
 pub(crate) type SnapshotOf = openraft::alias::SnapshotOf<TypeConfig, Bytes>;
 pub(crate) type SnapshotMetaOf = openraft::alias::SnapshotMetaOf<TypeConfig>;

@@ -14,7 +14,6 @@ impl Group {
     /// Makes `step` the pending step on all replicas, which cancels any earlier one. Returns its Prepare entry's position.
     ///
     /// If the deadline passes, the step may still become pending. Every node must support the feature `compaction`.
-    #[doc(hidden)]
     pub async fn prepare_step(
         &self,
         step: Step,
@@ -67,7 +66,6 @@ impl Group {
     /// one of its rows, or the term has changed since.
     ///
     /// The caller must have made sure that a majority of the voters has the step's files.
-    #[doc(hidden)]
     pub async fn commit_step(
         &self,
         prepare: LogPos,
@@ -102,7 +100,6 @@ impl Group {
     /// history files below `upto` are durable here.
     ///
     /// It stops at the history end. While the manifest is ahead of the log, it also stops at the high watermark.
-    #[doc(hidden)]
     pub async fn release_segments(&self, upto: u64) -> io::Result<()> {
         let manifest = self.journal.manifest();
         let mut upto = upto.min(manifest.end());

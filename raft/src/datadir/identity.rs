@@ -15,7 +15,6 @@ use imprint_proto::ids::{NodeId, StorageId};
 use crate::disk::{self, DirLock, Disk};
 use crate::seams::Entropy;
 
-#[doc(hidden)]
 pub use crate::disk::ClusterMark;
 
 /// Name of the file in the data directory.

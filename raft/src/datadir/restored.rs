@@ -12,7 +12,6 @@ use crate::disk::{Disk, ignore_media_error, read_file, remove_if_there, replace_
 /// The marker's name in the data directory. Its content is ignored.
 pub const FILE_NAME: &str = "restored";
 /// Takes the marker's place until the controller has paused tiered storage. It is empty.
-#[doc(hidden)]
 pub const TIERING_HOLD: &str = "tiering-hold";
 
 /// Has the time of the first start after a restore, in decimal microseconds.
@@ -21,7 +20,6 @@ pub(crate) const TIME_FILE_NAME: &str = "restored-at";
 const TIME_KEPT_US: u64 = 7 * 24 * 3600 * 1_000_000;
 
 /// When the node first started after a recent restore. Called before the marker is removed.
-#[doc(hidden)]
 pub fn first_start_us(disk: &dyn Disk, data: &Path, now_us: u64) -> io::Result<Option<u64>> {
     let path = data.join(TIME_FILE_NAME);
     if is_marked(disk, data)? {

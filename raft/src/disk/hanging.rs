@@ -17,7 +17,6 @@ use super::{Io, PendingChange, offloaded};
 const HANGS_AFTER: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// With more replicas than this hanging, it is the whole disk that does, and further jobs would only use up the threads.
-#[doc(hidden)]
 pub const MAX_HANGING_REPLICAS: usize = 32;
 
 impl Io {
@@ -42,7 +41,6 @@ impl PendingChange {
 }
 
 /// Waits for `work`, unless `hangs` says that one of its replica's calls does, now or later.
-#[doc(hidden)]
 pub async fn unless_hanging<T>(
     hangs: impl Fn() -> bool,
     work: impl Future<Output = T>,

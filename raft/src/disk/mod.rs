@@ -36,7 +36,6 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 pub use cluster_mark::ClusterMark;
 pub(crate) use hanging::visit_each;
-#[doc(hidden)]
 pub use hanging::{MAX_HANGING_REPLICAS, unless_hanging};
 pub(crate) use offload::offloaded_on;
 pub use offload::{InlineOffload, Offload, RealOffload, offloaded};

@@ -238,7 +238,6 @@ impl SimDisk {
 
     /// Calls `observer` before each call, also one that makes a directory. No lock is held, so it may block or inspect the disk.
     /// Only the first observer counts.
-    #[doc(hidden)]
     pub fn observe_calls(&self, observer: impl Fn(Call, &Path) + Send + Sync + 'static) {
         let _ = self.observer.set(Box::new(observer));
     }

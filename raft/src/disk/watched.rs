@@ -152,7 +152,6 @@ impl DiskWatch {
     }
 
     /// Counts a sync as in flight until the result is called. For simulated disks, whose operations take no time themselves.
-    #[doc(hidden)]
     pub fn simulate_sync(self: &Arc<Self>, path: &Path) -> impl FnOnce() + Send + use<> {
         let id = self.begin(&self.in_flight, &path.into(), "sync");
         let watch = Arc::clone(self);

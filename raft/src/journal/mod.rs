@@ -24,7 +24,6 @@ mod append;
 mod config;
 mod files;
 pub(crate) mod gap;
-#[doc(hidden)]
 pub mod history;
 pub(crate) mod index;
 pub(crate) mod integrity;
@@ -79,7 +78,6 @@ pub(crate) use repair::IntactBatch;
 pub use repair::{Mend, MendError, Mended, OfferError, RepairBatch, Wanted};
 pub use scan::survey::{GoodRun, Pace, Piece};
 pub use segment::SegmentName;
-#[doc(hidden)]
 pub use sizes::SegmentTotals;
 pub use snapshot::Cut;
 pub use time_index::TimeStep;

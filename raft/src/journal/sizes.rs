@@ -80,7 +80,6 @@ impl Journal {
     }
 
     /// The first `max` segments that end after `offset`, and the totals of those that follow them. Visits none of the latter.
-    #[doc(hidden)]
     pub fn oldest_segments(&self, offset: u64, max: usize) -> (Vec<SegmentInfo>, SegmentTotals) {
         let shape = &mut self.inner.lock().metadata;
         let (from, count) = (shape.segments_before(offset), shape.segments.len());
@@ -106,7 +105,6 @@ impl Journal {
     ///
     /// # Errors
     /// A segment differs from its digest or has none, and could not be checked.
-    #[doc(hidden)]
     pub async fn verify_sizes(self: &Arc<Self>) -> io::Result<()> {
         let unverified: Vec<Arc<Segment>> = {
             let segments = &self.inner.lock().metadata.segments;

@@ -103,7 +103,6 @@ impl Block {
 
 /// One step of a search by record time: batches that the index rules out, then a block that has to be examined.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct TimeStep {
     /// The offset after the skipped batches; where the step began, if there are none.
     pub skipped_to: u64,

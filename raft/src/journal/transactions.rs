@@ -16,7 +16,6 @@ const SCAN_CHUNK_BYTES: u64 = 1 << 20;
 imprint_proto::envelope! {
     /// An aborted transaction: the producer's batches from `first_offset` up to the marker at `marker_offset`.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    #[non_exhaustive]
     pub struct AbortedRange: version 0, compat 0 {
         producer_id: u64,
         first_offset: u64,

@@ -19,7 +19,6 @@ pub mod statelog;
 
 pub use fields::{Field, Fields};
 pub use kind::{FileKind, recognise};
-#[doc(hidden)]
 pub use replica::{replay, replay_committed};
 
 /// Reads one segment file with the journal's scanner.

@@ -46,7 +46,6 @@ pub(in crate::offline) fn snapshot_in(
 }
 
 /// Gives `machine` a Raft group's snapshot and the batches after it, committed or not, up to the first that is damaged or missing.
-#[doc(hidden)]
 pub fn replay(
     disk: &dyn Disk,
     data: &Path,

@@ -101,11 +101,9 @@ pub fn digest(bytes: Bytes) -> Result<Fields, EnvelopeError> {
 }
 
 /// Decodes one kind of small file.
-#[doc(hidden)]
 pub type Decode = fn(Bytes) -> Result<Fields, EnvelopeError>;
 
 /// The kind and the decoder of a manifest or an index in `history/`, by its name.
-#[doc(hidden)]
 pub fn history_decoder(path: &Path) -> Option<(&'static str, Decode)> {
     let name = path.file_name()?.to_str()?;
     if is_manifest_file(name) {

@@ -18,7 +18,6 @@ use crate::planted::Bug;
 
 /// Why a node is not fit to lead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Sickness {
     /// It answers nothing.
     Down,

@@ -42,9 +42,6 @@ pub(crate) const RELAY: u32 = 40;
 /// What a replica holds in a range that was given up.
 pub(crate) const COMPARE_GAP: u32 = 41;
 
-/// The methods with ids up to 36, and their names. Its length is part of its type, so it lacks the later ones.
-pub const TABLE: [(u32, &str); 14] = *ALL.first_chunk().expect("methods are never removed");
-
 /// Every method with its name in logs and metrics, in order of id.
 pub(crate) const ALL: [(u32, &str); 19] = [
     (HELLO, "hello"),
@@ -72,7 +69,7 @@ pub(crate) const ALL: [(u32, &str); 19] = [
 /// cluster's setting says so, and done only to payloads that are large enough and become smaller.
 pub const COMPRESSIBLE: [u32; 2] = [APPEND_ENTRIES, SNAPSHOT];
 
-/// The method's position among all methods in order of id, if it is known. [`TABLE`] has the first rows.
+/// The method's position among all methods in order of id, if it is known.
 pub fn row(method: u32) -> Option<usize> {
     ALL.binary_search_by_key(&method, |(id, _)| *id).ok()
 }

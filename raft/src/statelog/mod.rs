@@ -89,9 +89,9 @@ struct Inner {
     /// The next flush must write `peers`.
     peers_changed: bool,
     /// The durable marks. Only the flush job changes them.
-    history_marks: history::HistoryMarks,
+    file_marks: history::FileMarks,
     /// The marks that the next flush must write.
-    queued_history_marks: history::HistoryMarks,
+    queued_file_marks: history::FileMarks,
     flush_requested: bool,
     /// Forces a compaction after the next flush, to recreate a copy that was removed or replaced.
     force_compaction: bool,
@@ -114,7 +114,7 @@ struct LogCopies {
 struct GroupCommit {
     bytes: Bytes,
     pos: u64,
-    history_marks: history::HistoryMarks,
+    file_marks: history::FileMarks,
     records: Vec<Record>,
     callbacks: Vec<Done>,
 }
@@ -287,7 +287,6 @@ impl StateLog {
     }
 
     /// As [`Self::share_syncs`], with a log that grows to at most 16 times this size if many Raft groups write.
-    #[doc(hidden)]
     pub fn share_syncs_growing(&self, wal_bytes: u64, entropy: Arc<dyn Entropy>) {
         self.wal.enable(wal_bytes, true, entropy);
     }
@@ -295,7 +294,6 @@ impl StateLog {
     /// Lets the write-ahead log compress its frames and add trailers, once a record says so that binaries before logical version 8
     /// refuse. Their offline repair ignores the directory's version, and would end its replay at the first such frame and delete the
     /// rest. The record also says that both files exist.
-    #[doc(hidden)]
     pub fn compress_shared_syncs(self: &Arc<Self>) {
         if self.has_wal_of_version_8() {
             return self.wal.enable_version_8();
@@ -305,7 +303,10 @@ impl StateLog {
             if let Err(error) = log.wal.create_files() {
                 return tracing::warn!(%error, "the write-ahead log keeps its old format until the next start");
             }
-            log.queue_history_mark(history::WAL_OF_VERSION_8);
+            {
+let mut inner = log.inner.lock();
+inner.queued_file_marks.has_wal_of_version_8 = !inner.file_marks.has_wal_of_version_8;
+}
             let wal = Arc::clone(&log.wal);
             let enable = move |recorded: io::Result<()>| {
                 if recorded.is_ok() {
@@ -400,7 +401,7 @@ impl StateLog {
         let queued = std::mem::take(&mut inner.queue);
         let files = inner.files.clone();
         let peers = std::mem::take(&mut inner.peers_changed).then(|| inner.peers.clone());
-        let history_marks = std::mem::take(&mut inner.queued_history_marks);
+        let file_marks = std::mem::take(&mut inner.queued_file_marks);
         drop(inner);
         let marks = |(group, marks)| Record::Marks { group, marks };
         let mut records: Vec<_> = lazy.into_iter().map(marks).collect();
@@ -411,7 +412,7 @@ impl StateLog {
         }
         let mut bytes = BytesMut::new();
         record::encode_flush(files.len, peers.as_ref(), &mut bytes);
-        record::encode_history_marks(&history_marks, &mut bytes);
+        record::encode_file_marks(&file_marks, &mut bytes);
         records
             .iter()
             .for_each(|record| record::encode_into(record, &mut bytes));
@@ -419,7 +420,7 @@ impl StateLog {
             GroupCommit {
                 bytes: bytes.freeze(),
                 pos: files.len,
-                history_marks,
+                file_marks,
                 records,
                 callbacks: dones,
             },
@@ -483,9 +484,9 @@ impl StateLog {
         let (compacted_len, wanted) = {
             let mut inner = self.inner.lock();
             inner.files.len = len;
-            inner.history_marks.extend(&flight.history_marks);
+            inner.file_marks.add(&flight.file_marks);
             for record in &flight.records {
-                history::forget_if_dropped(&mut inner.history_marks, record);
+                inner.file_marks.forget_if_dropped(record);
                 if let Record::Dropped { group } = record {
                     self.clean_shutdowns.lock().remove(group);
                 }
@@ -514,7 +515,7 @@ impl StateLog {
         let generation = self.inner.lock().files.generation + 1;
         self.io.disk.create_dir_all(&self.dir)?;
         let (disk, peers) = (self.io.disk.as_ref(), self.inner.lock().peers.clone());
-        let marks = self.inner.lock().history_marks.clone();
+        let marks = self.inner.lock().file_marks.clone();
         let files = open::write_copies(disk, &self.dir, generation, &state, &peers, &marks)?;
         self.inner.lock().files = files;
         Ok(())

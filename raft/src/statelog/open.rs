@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 
-use super::history::HistoryMarks;
+use super::history::FileMarks;
 use super::peers::PeerStarts;
 use super::record::{self, Record};
 use super::scan::{self, Scan, ScanError};
@@ -93,7 +93,7 @@ impl StateLog {
                 });
             }
             let (state, peers) = (NodeState::default(), PeerStarts::new());
-            let marks = HistoryMarks::new();
+            let marks = FileMarks::default();
             let files =
                 write_copies(disk.as_ref(), dir, 1, &state, &peers, &marks).map_err(wrap)?;
             return Ok(Self::from_parts(io, dir, files, state, peers, marks));
@@ -105,9 +105,9 @@ impl StateLog {
         let quarantine = Quarantine::new(disk.as_ref(), data, io.clock.now_micros());
         let files = rewrite_differing_copies(disk.as_ref(), &quarantine, dir, &copies, &scan)
             .map_err(wrap)?;
-        replay(&io, dir, &state, &scan.history_marks).map_err(wrap)?;
+        replay(&io, dir, &state, &scan.file_marks).map_err(wrap)?;
         let peers = scan.peers.unwrap_or_default();
-        let log = Self::from_parts(io, dir, files, state, peers, scan.history_marks);
+        let log = Self::from_parts(io, dir, files, state, peers, scan.file_marks);
         if !log.clean_shutdowns.lock().is_empty() {
             log.append_blocking(vec![Record::Opened]).map_err(wrap)?;
         }
@@ -120,7 +120,7 @@ impl StateLog {
         files: LogCopies,
         state: NodeState,
         peers: PeerStarts,
-        history_marks: HistoryMarks,
+        file_marks: FileMarks,
     ) -> Arc<Self> {
         let stops = state
             .groups
@@ -139,8 +139,8 @@ impl StateLog {
             dropped_groups: BTreeSet::new(),
             peers,
             peers_changed: false,
-            history_marks,
-            queued_history_marks: HistoryMarks::new(),
+            file_marks,
+            queued_file_marks: FileMarks::default(),
             flush_requested: false,
             force_compaction: false,
             flush_job_running: false,
@@ -294,7 +294,7 @@ pub(super) fn write_copies(
     generation: u64,
     state: &NodeState,
     peers: &PeerStarts,
-    history_marks: &HistoryMarks,
+    file_marks: &FileMarks,
 ) -> io::Result<LogCopies> {
     let mut bytes = BytesMut::new();
     record::encode_into(&Record::Head { generation }, &mut bytes);
@@ -304,7 +304,7 @@ pub(super) fn write_copies(
     if !peers.is_empty() {
         record::encode_flush(0, Some(peers), &mut bytes);
     }
-    record::encode_history_marks(history_marks, &mut bytes);
+    record::encode_file_marks(file_marks, &mut bytes);
     let written = COPY_FILE_NAMES.iter().try_for_each(|name| {
         let file = disk.open(&temp_path(dir, name), OpenMode::Truncate)?;
         file.write_all_at(&[&bytes], 0)?;

@@ -10,7 +10,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use imprint_proto::envelope::{self, EnvelopeError};
 
-use super::history::{HistoryMarks, WAL_OF_VERSION_8};
+use super::history::FileMarks;
 use super::peers::{self, PeerStarts};
 use super::types::{
     CleanStop, Control, ControlKind, GroupState, LogPos, Marks, PendingCut, RollSettings,
@@ -163,21 +163,32 @@ pub(super) fn peers_in_flush(payload: Bytes) -> Option<PeerStarts> {
     peers::decode(values.get(1..)?)
 }
 
-pub(super) fn encode_history_marks(groups: &HistoryMarks, out: &mut BytesMut) {
-    for &group in groups {
-        let kind = match group {
-            WAL_OF_VERSION_8 => KIND_WAL_OF_VERSION_8,
-            _ => KIND_HAS_HISTORY,
-        };
+pub(super) fn encode_file_marks(marks: &FileMarks, out: &mut BytesMut) {
+    let groups = marks.groups.iter().map(|group| (KIND_HAS_HISTORY, *group));
+    // Binaries of version 8 look for the mark under this id, which no Raft group has.
+    let wal = marks
+        .has_wal_of_version_8
+        .then_some((KIND_WAL_OF_VERSION_8, u64::MAX));
+    for (kind, group) in groups.chain(wal) {
         let body = envelope::encode(&Numbers { values: vec![] });
         encode_frame(&StateRecord { kind, group, body }, out);
     }
 }
 
-/// The Raft group that this payload marks as having history, or [`WAL_OF_VERSION_8`], if it is such a mark.
-pub(super) fn history_mark(payload: Bytes) -> Option<u64> {
-    let StateRecord { kind, group, .. } = envelope::decode(payload).ok()?;
-    matches!(kind, KIND_HAS_HISTORY | KIND_WAL_OF_VERSION_8).then_some(group)
+/// Adds the payload to `marks`, if it is one.
+pub(super) fn note_file_mark(payload: Bytes, marks: &mut FileMarks) {
+    match envelope::decode(payload) {
+        Ok(StateRecord {
+            kind: KIND_HAS_HISTORY,
+            group,
+            ..
+        }) => _ = marks.groups.insert(group),
+        Ok(StateRecord {
+            kind: KIND_WAL_OF_VERSION_8,
+            ..
+        }) => marks.has_wal_of_version_8 = true,
+        _ => {}
+    }
 }
 
 fn encode_frame(record: &StateRecord, out: &mut BytesMut) {

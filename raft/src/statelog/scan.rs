@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use super::NodeState;
 use super::frames::{Frame, FrameReader};
-use super::history::{HistoryMarks, forget_if_dropped};
+use super::history::FileMarks;
 use super::peers::PeerStarts;
 use super::record::{self, FRAME_HEADER_LEN, Record, RecordError};
 
@@ -33,7 +33,7 @@ pub struct Scan {
     /// The last table of peers' starts, if the log has one.
     pub peers: Option<PeerStarts>,
     /// The Raft groups that have history.
-    pub history_marks: HistoryMarks,
+    pub file_marks: FileMarks,
 }
 
 impl Scan {
@@ -88,13 +88,12 @@ pub fn scan(copies: &[Bytes; 2]) -> Result<Scan, ScanError> {
         {
             Record::Head { generation } => found.generation = generation,
             record @ Record::Flush { .. } => {
-                let marked = record::history_mark(payload.clone());
-                found.history_marks.extend(marked);
+                record::note_file_mark(payload.clone(), &mut found.file_marks);
                 found.peers = record::peers_in_flush(payload).or(found.peers);
                 found.records.push(record);
             }
             record => {
-                forget_if_dropped(&mut found.history_marks, &record);
+                found.file_marks.forget_if_dropped(&record);
                 found.records.push(record);
             }
         }

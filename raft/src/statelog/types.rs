@@ -21,7 +21,6 @@ impl fmt::Display for LogPos {
     }
 }
 
-#[doc(hidden)]
 impl Field for LogPos {
     const MIN_LEN: usize = 16;
 

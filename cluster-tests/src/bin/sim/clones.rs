@@ -89,7 +89,8 @@ pub(crate) fn read_from_wrong_bucket(seed: u64) {
     run.wait(Liveness, |run| {
         let nodes = run.clusters[0].world.started();
         let mut replicas = nodes.flat_map(|(_, node)| node.groups.all());
-        let keeps = replicas.any(|one| one.id() > 0 && one.tier_status().local_start == 0);
+        let keeps =
+            replicas.any(|one| one.id() > 0 && one.history().tier_status().local_start == 0);
         keeps.then(|| "a replica evicts nothing".into())
     });
     // A restart empties the caches.

@@ -365,7 +365,9 @@ async fn logical_version_3_refuses_a_topic_restore_and_the_backup_right() {
 async fn a_group_of_the_consumer_protocol_keeps_its_offsets_and_its_members_are_not_overruled() {
     const NAME: &str = "reconciling";
     let (shell, cluster) = (Shell::new(), Cluster::start_kafka(&[]).await);
-    cluster.wait_version(imprint_node::version::LATEST).await;
+    cluster
+        .wait_version(imprint_node_state::version::LATEST)
+        .await;
     consumer_protocol::write(&cluster).await;
     shell.produce(&cluster, NAME, "read\nunread\n");
     consumer_protocol::commit(&cluster, 1).await;

@@ -15,7 +15,9 @@ const GROUP: &str = "app";
 async fn cluster() -> Cluster {
     let cluster =
         Cluster::start_kafka(&[("IMPRINT_KAFKA_CONSUMER_HEARTBEAT_INTERVAL", "200ms")]).await;
-    cluster.wait_version(imprint_node::version::LATEST).await;
+    cluster
+        .wait_version(imprint_node_state::version::LATEST)
+        .await;
     create_partitioned(&cluster, "t").await;
     cluster
 }

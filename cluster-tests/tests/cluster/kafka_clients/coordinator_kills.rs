@@ -171,7 +171,9 @@ async fn consume_across(kills: usize) {
         ("IMPRINT_BALANCE_LEADERS", "false"),
     ])
     .await;
-    cluster.wait_version(imprint_node::version::LATEST).await;
+    cluster
+        .wait_version(imprint_node_state::version::LATEST)
+        .await;
     let client = cluster.client();
     let topic = NewTopic {
         name: "t".into(),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use imprint_client::ProducerOptions;
 use imprint_cluster_tests::cluster::{Cluster, PATIENCE, binary};
 use imprint_corpus::eventually;
-use imprint_node::consumer_groups::partition_of;
+use imprint_node_state::consumer_groups::partition_of;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 

@@ -133,7 +133,7 @@ async fn settle(
 #[ignore = "long"]
 async fn long_iceberg_gets_each_record_once_from_one_coordinator_while_workers_join() {
     let cluster = Cluster::start_kafka(&[]).await;
-    let ports = imprint_node::dev::ports(2, true).unwrap();
+    let ports = imprint_node_server::dev::ports(2, true).unwrap();
     let mut workers = vec![Worker::start(&cluster, ports[0].http).await];
     let (servers, commands) = (
         cluster.servers().join(","),

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes};
 use imprint_cluster_tests::cluster::{Cluster, PATIENCE};
-use imprint_node::consumer_groups::{GROUPS_PARTITIONS, partition_of};
+use imprint_node_state::consumer_groups::{GROUPS_PARTITIONS, partition_of};
 use kafka_protocol::{
     ResponseError::{self, *},
     messages::{

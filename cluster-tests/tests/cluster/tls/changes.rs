@@ -222,7 +222,9 @@ async fn a_node_joins_with_a_certificate_issued_later() {
     cluster.use_tls(TlsUse::NodesAndClients);
     cluster.set(&[("IMPRINT_AUTH_REQUIRED", "true")]);
     cluster.start_all().await;
-    cluster.wait_version(imprint_node::version::LATEST).await;
+    cluster
+        .wait_version(imprint_node_state::version::LATEST)
+        .await;
     cluster.issue(&["--node=4"]);
     cluster.add_node(4, 1);
     let created = cluster.imprint_at(4, &["topic", "create", TOPIC, "-p", "4"]);

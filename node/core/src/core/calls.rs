@@ -24,7 +24,7 @@ use crate::{
         token,
     },
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     tiering,
 };
 use futures_util::future::BoxFuture;
@@ -336,7 +336,6 @@ type Reply<'a, T> = BoxFuture<'a, Result<T, Failure>>;
 
 impl Core {
     /// Serves a request if its caller has the rights, and audits it.
-    #[doc(hidden)]
     pub fn call<'a, R: Unary>(
         &'a self,
         request: R,

@@ -16,7 +16,7 @@ use crate::{
         settings::Settings,
     },
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     version::{KEPT_JOBS, KEY_ORDER, QUEUE_DELAYS, QUEUE_SAFEGUARDS},
 };
 use bytes::Bytes;

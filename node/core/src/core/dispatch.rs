@@ -20,12 +20,11 @@ use crate::{
     backend::Replica,
     failure::{Failure, Reason},
     forward::{
-        ForwardReply,
+        ForwardReply, Forwarded,
         calls::{Op, with_forwarded_calls},
         ops::*,
-        wire::Forwarded,
     },
-    request::context::CallContext,
+    request::CallContext,
     retention::mirrored::{KafkaCountQuery, KafkaCounts},
     tiering::probe::BucketProbe,
 };
@@ -59,26 +58,26 @@ macro_rules! check_rights {
 }
 
 macro_rules! implement {
-    ($core:ident, $r:ident, $context:ident: $($section:ident {$(
+    ($core:ident, $r:ident, $context:ident: $(
         $(#[$doc:meta])* $op:ident = $number:literal, $label:ident($request_codec:ident $request:ty => $reply_codec:ident $reply:ty)
             { $handler:expr, rights $rights:ident }
-    )*})*) => {
-        $($(impl Signature for Row<$number> {
+    )*) => {
+        $(impl Signature for Row<$number> {
             type Request = $request;
             type Reply = $reply;
             const ENCODE: fn(&$request) -> Bytes = codec!(encode $request_codec);
             const DECODE: Decode<$reply> = |body| codec!(decode $reply_codec)(body).map_err(Box::from);
-        })*)*
+        })*
 
         #[allow(unused_variables, reason = "no handler reads an empty request")]
         async fn dispatch($core: &Core, op: Op, body: Bytes, $context: &CallContext) -> Result<Bytes, Failure> {
             let unreadable = |error: &dyn Display| Failure::internal(format!("a forwarded {} can't be read: {error}", op.label()));
-            match op {$($(Op::$op => {
+            match op {$(Op::$op => {
                 let $r: $request = codec!(decode $request_codec)(body).map_err(|error| unreadable(&error))?;
                 check_rights!($rights, $core, $r, $context);
                 let reply: $reply = $handler;
                 Ok(codec!(encode $reply_codec)(&reply))
-            })*)*}
+            })*}
         }
     };
 }
@@ -91,7 +90,6 @@ fn replica(core: &Core, partition_id: u64) -> Result<Arc<dyn Replica>, Failure> 
 
 impl Core {
     /// Serves a request that another node forwarded, and returns the encoded reply in parts.
-    #[doc(hidden)]
     pub fn serve_forwarded(self: Arc<Self>, request: Forwarded) -> BoxFuture<'static, Vec<Bytes>> {
         Box::pin(self.reply_to(request))
     }

@@ -8,9 +8,10 @@ use crate::{
     backend::*,
     config::{NodeConfig, Settings},
     consumer_groups::Shards,
-    controller::{Command, ControllerMachine, NodeRecord, Volumes},
-    forward::{CallContext, wire::Forwarded},
+    controller::{Command, ControllerMachine, ControllerState, NodeRecord},
+    forward::Forwarded,
     metrics::Metrics,
+    request::CallContext,
     tasks::reconciler,
     version::{FIRST, LATEST, NodeVersions, VersionBoard},
 };
@@ -19,9 +20,9 @@ use bytes::Bytes;
 pub use group::FakeGroup;
 use group::FakeReplica;
 use imprint_proto::ids::{GroupId, NodeId};
-use imprint_raft::consensus::{Machine, NoMachine};
+use imprint_raft::consensus::Machine;
+use imprint_raft::datadir::version_mark::Mark;
 use imprint_raft::seams::{SystemClock, SystemEntropy};
-use imprint_raft::version_mark::Mark;
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -62,11 +63,7 @@ impl Replicas for FakeNode {
         Vec::new()
     }
 
-    async fn open(&self, replica: OpenReplica) -> Result<(), ReplicaError> {
-        self.open_with(replica, Box::new(NoMachine)).await
-    }
-
-    async fn open_with(
+    async fn open(
         &self,
         replica: OpenReplica,
         machine: Box<dyn Machine>,
@@ -86,6 +83,36 @@ impl Replicas for FakeNode {
         self.open.lock().remove(&group.0);
         Ok(())
     }
+
+    async fn join(
+        &self,
+        replica: OpenReplica,
+        machine: Box<dyn Machine>,
+    ) -> Result<(), ReplicaError> {
+        self.open(replica, machine).await
+    }
+
+    fn set_first_offset(&self, _group: GroupId, _offset: u64) {}
+
+    async fn skip_renewal(&self, _group: GroupId) -> Result<(), ReplicaError> {
+        Ok(())
+    }
+
+    fn replica_ids(&self) -> BTreeMap<u64, u64> {
+        BTreeMap::new()
+    }
+
+    fn reassign(&self, _group: GroupId, _nodes: BTreeMap<u64, NodeId>) {}
+
+    fn hanging_call(&self, _group: GroupId) -> Option<String> {
+        None
+    }
+
+    fn awaited_voters(&self) -> BTreeMap<u64, std::collections::BTreeSet<NodeId>> {
+        BTreeMap::new()
+    }
+
+    fn waive_voters(&self, _group: GroupId, _nodes: &std::collections::BTreeSet<NodeId>) {}
 }
 
 impl FakeNode {
@@ -129,6 +156,40 @@ impl Peers for FakeNode {
     }
 
     fn compress_replication(&self, _on: bool) {}
+
+    fn cannot_dial_us(&self, _node: NodeId) -> bool {
+        false
+    }
+
+    fn is_sidelined(&self) -> bool {
+        false
+    }
+
+    fn is_unsteady(&self) -> bool {
+        false
+    }
+
+    fn relay_to(&self, _node: NodeId) -> Option<NodeId> {
+        None
+    }
+
+    fn knows_cut_link(&self) -> bool {
+        false
+    }
+
+    fn has_link(&self, _from: NodeId, _to: NodeId) -> Option<bool> {
+        None
+    }
+
+    fn liveness_timeout(&self) -> Duration {
+        Duration::from_secs(1)
+    }
+
+    fn set_slow_disk(&self, _is_slow: bool) {}
+
+    fn slow_links(&self) -> Vec<String> {
+        Vec::new()
+    }
 }
 
 #[async_trait]
@@ -150,7 +211,15 @@ impl ClusterView for FakeNode {
         Ok(())
     }
 
-    async fn follow_volumes(&self, _volumes: &Volumes) -> Result<(), String> {
+    fn sought_by(&self) -> Option<NodeId> {
+        None
+    }
+
+    fn has_newer_data(&self, _node: NodeId) -> bool {
+        false
+    }
+
+    async fn follow_members(&self, _state: &ControllerState) -> Result<(), String> {
         Ok(())
     }
 }
@@ -195,7 +264,7 @@ impl FakeCluster {
         for node in &cluster.nodes {
             let (machine, view) = ControllerMachine::new();
             node.host(Arc::clone(&controller), Some(Box::new(machine)));
-            let core = Core::with_settings(parts(node, nodes, view), settings);
+            let core = Core::new(parts(node, nodes, view), settings);
             tokio::spawn(reconciler::run(Arc::clone(&core), 1 << 20));
             assert!(node.core.set(core).is_ok());
         }
@@ -213,6 +282,7 @@ impl FakeCluster {
             let context = context();
             cluster
                 .core(id)
+                .control
                 .command(&command, &context)
                 .await
                 .expect("registered");
@@ -281,7 +351,7 @@ fn parts(
 
 /// A call with five seconds, from the default listener.
 pub fn context() -> CallContext {
-    CallContext::new("default", Duration::from_secs(5))
+    CallContext::node(Duration::from_secs(5))
 }
 
 impl FakeNode {

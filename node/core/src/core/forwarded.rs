@@ -62,9 +62,9 @@ type RequestOf<const NUMBER: u32> = <Row<NUMBER> as Signature>::Request;
 type ReplyOf<const NUMBER: u32> = <Row<NUMBER> as Signature>::Reply;
 
 macro_rules! senders {
-    ($($variable:ident),*: $($section:ident {$(
+    ($($variable:ident),*: $(
         $(#[$doc:meta])* $op:ident = $number:literal, $label:ident $types:tt $handler:tt
-    )*})*) => {$($(
+    )*) => {$(
         $(#[$doc])*
         pub fn $label<'a>(request: impl Into<Source<'a, RequestOf<$number>>>) -> Call<'a, RequestOf<$number>, ReplyOf<$number>> {
             Call {
@@ -75,7 +75,7 @@ macro_rules! senders {
                 unreadable: |_, error| Failure::internal(error),
             }
         }
-    )*)*};
+    )*};
 }
 
 with_forwarded_calls!(senders);

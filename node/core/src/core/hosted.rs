@@ -1,7 +1,7 @@
 //! A partition with its local replica.
 
 use super::{Found, routing::leader::confirm_leader};
-use crate::{backend::Replica, failure::Failure, request::context::CallContext};
+use crate::{backend::Replica, failure::Failure, request::CallContext};
 use std::{sync::Arc, time::Duration};
 
 /// A replica that has been out of touch for this long sends its consumers elsewhere.

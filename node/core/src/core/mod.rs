@@ -3,7 +3,7 @@
 //! Each module of this directory is a *part*, and this file assembles them into [`Core`]. A part imports only parts in lower rows:
 //!
 //! ```text
-//! entry     dispatch  released  stalls
+//! entry     dispatch  stalls
 //!           calls
 //!           front
 //!           Core
@@ -61,7 +61,6 @@ mod produce;
 pub mod queues;
 mod reach;
 pub mod readers;
-mod released;
 pub mod replicated;
 mod routing;
 mod schemas;
@@ -117,50 +116,31 @@ use std::sync::Arc;
 /// The front of request handling; one per node.
 pub struct Core {
     /// For the background tasks. Request handlers hold only the parts that they use.
-    #[doc(hidden)]
     pub parts: CoreParts,
     pub(crate) retention: Arc<RetentionState>,
-    #[doc(hidden)]
     pub compaction: Arc<Board>,
-    #[doc(hidden)]
     pub node: Arc<LocalNode>,
     pub(crate) router: Arc<Router>,
-    #[doc(hidden)]
     pub control: Arc<Control>,
     produce: Arc<Produce>,
     fetch: Arc<Fetch>,
     pub(crate) admin: Arc<Admin>,
-    #[doc(hidden)]
     pub users: users::UserAdmin,
-    #[doc(hidden)]
     pub logins: Arc<users::Logins>,
-    #[doc(hidden)]
     pub operations: operations::Operations,
-    #[doc(hidden)]
     pub membership: membership::Membership,
-    #[doc(hidden)]
     pub health: Arc<Health>,
     pub(crate) disks: Arc<DiskGuard>,
     pub(crate) readers: readers::Readers,
-    #[doc(hidden)]
     pub coordinator: Arc<Coordinator>,
-    #[doc(hidden)]
     pub transactions: Arc<transactions::Transactions>,
-    #[doc(hidden)]
     pub queues: Arc<queues::Queues>,
-    #[doc(hidden)]
     pub mirrors: Arc<mirrors::Mirrors>,
-    #[doc(hidden)]
     pub schemas: Arc<schemas::Schemas>,
 }
 
 impl Core {
-    pub fn new(parts: CoreParts) -> Arc<Self> {
-        Self::with_settings(parts, &Settings::default())
-    }
-
-    #[doc(hidden)]
-    pub fn with_settings(parts: CoreParts, settings: &Settings) -> Arc<Self> {
+    pub fn new(parts: CoreParts, settings: &Settings) -> Arc<Self> {
         let node = LocalNode::new(&parts, settings);
         let router = Router::new(&parts, &node);
         let control = Control::new(&parts, &node, &router);

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     backend::Replica, consumer_groups::Shards, controller::GROUPS_TOPIC,
-    core::routing::query::ask_each, forward::calls::Op, request::context::CallContext,
+    core::routing::query::ask_each, forward::calls::Op, request::CallContext,
     transactions::ProducerEpoch,
 };
 use imprint_proto::ids::GroupId;

@@ -28,7 +28,7 @@ use crate::{
     consumer_groups::Shards,
     controller::TRANSACTIONS_TOPIC,
     failure::{Failure, Reason, Subreason},
-    request::context::CallContext,
+    request::CallContext,
     transactions::{PARTITIONS, Phase, ProducerEpoch, TransactionsState},
 };
 use imprint_proto::{batch::AdmittedBatch, envelope};

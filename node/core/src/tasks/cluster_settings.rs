@@ -7,7 +7,7 @@ use crate::{
     config::keys,
     controller::cluster_settings::{ClusterSettings, RestoreSettings},
     core::{Core, LocalNode},
-    request::context::CallContext,
+    request::CallContext,
     tls::FileSetting,
     version::CLUSTER_SETTINGS,
 };

@@ -15,7 +15,7 @@ use crate::{
     config::keys,
     core::{Confirmed, Core, Found, all_partitions, readers::Positions},
     metrics::TrimCause,
-    request::context::CallContext,
+    request::CallContext,
     retention::{Retention, format, mirrored::SourceRules},
 };
 use futures_util::{StreamExt, stream};

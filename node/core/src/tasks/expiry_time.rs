@@ -2,8 +2,9 @@
 
 use crate::core::Core;
 use imprint_raft::{
+    datadir::expiry_time,
     disk::{Io, offloaded},
-    expiry_time, timers,
+    timers,
 };
 use std::{path::PathBuf, sync::Arc, time::Duration};
 

@@ -4,7 +4,7 @@ use crate::{
     config::keys,
     controller::maintenance::SetRack,
     core::{CONTROLLER, Core, operations::tracker::SAMPLE_EVERY},
-    request::context::CallContext,
+    request::CallContext,
     version::PLACEMENT,
 };
 use imprint_raft::timers;

@@ -13,7 +13,7 @@ use crate::{
     core::{CONTROLLER, Core},
     failure::Failure,
     formation::Formation,
-    request::context::CallContext,
+    request::CallContext,
     support::{btree, fan_out::join_all},
     version::MEMBERSHIP,
 };
@@ -212,7 +212,7 @@ impl Driver<'_> {
             if moving.adding.contains(&id) {
                 one.report.copied_bytes += one.group.replicated_bytes(id);
                 one.report.total_bytes +=
-                    one.group.journal().total_bytes() + one.group.history_bytes();
+                    one.group.journal().total_bytes() + one.group.history().bytes_to_copy();
             }
             if !members.contains(&(id, node, true))
                 && let Some(trouble) = self.trouble(node)

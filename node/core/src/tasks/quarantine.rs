@@ -2,8 +2,8 @@
 
 use crate::core::Core;
 use imprint_raft::{
+    datadir::quarantine::{self, KEEP_DAYS},
     disk::{Io, offloaded},
-    quarantine::{self, KEEP_DAYS},
     timers,
 };
 use std::{path::PathBuf, sync::Arc, time::Duration};

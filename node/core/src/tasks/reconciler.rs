@@ -17,7 +17,7 @@ use crate::{
     backend::{LogState, OpenReplica, ReplicaError, Replicas},
     controller::{ControllerState, PartitionRecord, TopicRecord},
     core::{CONTROLLER, Core, replicated::InternalTopic},
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
     version::{MEMBERSHIP, REPLICATION_COMPRESSION, feature},
 };
@@ -305,13 +305,13 @@ async fn open(
             replica
                 .members
                 .retain(|_, (at, _)| !state.is_adding(partition, at.0));
-            return replicas.open_with(replica, machine).await;
+            return replicas.open(replica, machine).await;
         }
         let first_new = state.sections.roster.replaced_at.get(&node);
         if first_new.map_or(is_added, |first| replica.replica.0 >= *first) {
             replicas.skip_renewal(group).await?;
         }
-        replicas.join_with(replica, machine).await
+        replicas.join(replica, machine).await
     };
     let opened = opening.await;
     reassign(replicas, partition);

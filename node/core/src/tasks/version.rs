@@ -7,7 +7,7 @@ use crate::{
         version_step::{self, MemberVersions},
     },
     core::{CONTROLLER, Core},
-    request::context::CallContext,
+    request::CallContext,
     version::FIRST,
 };
 use imprint_proto::ids::NodeId;

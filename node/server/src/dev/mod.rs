@@ -6,11 +6,9 @@ mod network;
 mod secure;
 
 use crate::{
-    config::{
-        self, ConfigErrors, HostPort, LogConfig, LogFormat, NodeConfig, ServeArgs, Settings, keys,
-    },
-    file_limit, logging,
-    logging::ExitOnPanic,
+    config::{self, ConfigErrors, HostPort, LogConfig, LogFormat, NodeConfig, ServeArgs, keys},
+    file_limit,
+    logging::{self, ExitOnPanic},
     node::{Node, NodeError, RunningNode, Seams},
     serve::{EXIT_CONFIG, LAST_WAIT, StopSignals, say},
     support::{
@@ -34,7 +32,7 @@ use std::{
 use tokio::time::Instant;
 
 /// Flags of `imprint dev`.
-#[derive(Debug, Clone, clap::Args)]
+#[derive(Debug, clap::Args)]
 pub struct DevArgs {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
@@ -48,13 +46,6 @@ pub struct DevArgs {
     /// error, warn, info, debug, trace, or directives
     #[arg(long, value_name = "LEVEL", default_value = "warn")]
     pub log_level: String,
-}
-
-// `DevArgs` is public and cannot gain fields.
-#[derive(Debug, clap::Args)]
-pub struct DevCommand {
-    #[command(flatten)]
-    args: DevArgs,
     /// Require TLS and authentication, and write the context `dev`, which logs in as admin
     #[arg(long)]
     secure: bool,
@@ -178,18 +169,10 @@ impl DevCluster {
     /// Starts a node for each configuration and waits until all are ready. On the real disk and
     /// network; a failed write or sync is logged and stops the partitions that it concerns.
     pub async fn start(configs: Vec<NodeConfig>) -> Result<Self, Arc<NodeError>> {
-        let configs = configs
-            .into_iter()
-            .map(|config| (config, Settings::default()));
-        Self::start_with(configs.collect()).await
-    }
-
-    /// As [`DevCluster::start`], with settings for each node.
-    pub async fn start_with(configs: Vec<(NodeConfig, Settings)>) -> Result<Self, Arc<NodeError>> {
         let mut nodes = Vec::new();
-        for (config, settings) in configs {
-            let seams = Seams::real(&config, &settings).await;
-            let node = Node::start_with(config, settings, seams).await;
+        for config in configs {
+            let seams = Seams::real(&config).await;
+            let node = Node::start(config, seams).await;
             nodes.push(node.map_err(Arc::new)?);
         }
         let ready = nodes.iter().map(RunningNode::wait_ready);
@@ -221,30 +204,9 @@ impl DevCluster {
     }
 }
 
-/// Runs a cluster until it is asked to stop. Blocking; builds its own runtime, so it must be called
-/// outside of one.
-pub fn run(args: DevArgs) -> ExitCode {
-    run_command(
-        DevCommand {
-            args,
-            secure: false,
-            network: NetworkArgs::default(),
-            set: Vec::new(),
-        },
-        None,
-    )
-}
-
-/// `context` names a context that leads to the cluster while it runs.
-pub fn run_command(
-    DevCommand {
-        args,
-        secure,
-        network,
-        set,
-    }: DevCommand,
-    context: Option<&str>,
-) -> ExitCode {
+/// Runs a cluster until it is asked to stop, on a runtime of its own. `context` names a context that leads to it meanwhile.
+pub fn run(args: DevArgs, context: Option<&str>) -> ExitCode {
+    let (secure, network) = (args.secure, &args.network);
     // `--secure` writes that context anyway.
     let context = context.filter(|name| !secure || *name != secure::CONTEXT);
     if let Some(Err(error)) = context.map(|name| Store::locate()?.check_free(name)) {
@@ -284,8 +246,7 @@ pub fn run_command(
     match runtime {
         Ok(runtime) => {
             let exit_on_panic = ExitOnPanic::install();
-            let code =
-                runtime.block_on(dev(&args, &network, &set, &data, secured.as_ref(), context));
+            let code = runtime.block_on(dev(&args, &data, secured.as_ref(), context));
             drop(exit_on_panic);
             if let Some(secured) = secured.filter(|_| data.temporary) {
                 secured.remove_context();
@@ -304,12 +265,11 @@ fn complain(what: &str) -> ExitCode {
 
 async fn dev(
     args: &DevArgs,
-    network: &NetworkArgs,
-    set: &[String],
     data: &DataDir,
     secured: Option<&Secured>,
     context: Option<&str>,
 ) -> ExitCode {
+    let (network, set) = (&args.network, &args.set);
     let started = Instant::now();
     let mut stop = match StopSignals::listen_as_command() {
         Ok(stop) => stop,
@@ -323,7 +283,7 @@ async fn dev(
     // The nodes share one process.
     let open_files = file_limit::raise().map(|limit| limit / u64::from(args.nodes.max(1)));
     for (index, base) in (0..).zip(configs(&data.path, &ports)) {
-        let (loaded, settings) = match load(args, network, set, index, secured) {
+        let loaded = match load(args, index, secured) {
             Ok(loaded) => loaded,
             Err(errors) => {
                 say(format_args!("imprint dev: {errors}"));
@@ -341,14 +301,14 @@ async fn dev(
         };
         config.storage.disk_reserve = config.storage.disk_reserve.or(base.storage.disk_reserve);
         network.apply(&mut config);
-        config.defaulted = network.defaulted(&config, &settings, set);
+        config.defaulted = network.defaulted(&config, &config.settings, set);
         let replicas = file_limit::Need::of(&RealDisk, &config.data_dir, 0).replicas;
         config.limits.max_connections =
             file_limit::client_connections(open_files, replicas, config.limits.max_connections);
-        nodes.push((config, settings));
+        nodes.push(config);
     }
     let cluster = tokio::select! {
-        cluster = DevCluster::start_with(nodes) => cluster,
+        cluster = DevCluster::start(nodes) => cluster,
         () = stop.asked() => return ExitCode::SUCCESS,
     };
     let cluster = match cluster {
@@ -383,14 +343,9 @@ fn save_contexts(
     context.map(save).transpose()
 }
 
-/// The settings of the node at `index`. Those in `set` win.
-fn load(
-    args: &DevArgs,
-    network: &NetworkArgs,
-    set: &[String],
-    index: u16,
-    secured: Option<&Secured>,
-) -> Result<(NodeConfig, Settings), ConfigErrors> {
+/// The settings of the node at `index`. Those of `--set` win.
+fn load(args: &DevArgs, index: u16, secured: Option<&Secured>) -> Result<NodeConfig, ConfigErrors> {
+    let (network, set) = (&args.network, &args.set);
     let (kafka, host) = (network.kafka_listener(index, args), network.host());
     let registry = network.registry_listener(index, args);
     let mut pairs = vec![
@@ -413,8 +368,7 @@ fn load(
         set: own.chain(set.iter().cloned()).collect(),
         ..ServeArgs::default()
     };
-    let (config, written) = config::load(&flags, &BTreeMap::new())?;
-    Ok((config, Settings::of(&written)))
+    Ok(config::load(&flags, &BTreeMap::new())?.0)
 }
 
 fn announce(

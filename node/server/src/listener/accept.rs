@@ -9,7 +9,7 @@ use crate::{
     core::LocalNode,
     metrics::Metrics,
     permits::Budget,
-    request::context::{Caller, Identity},
+    request::{Caller, Identity},
     turns::{Pace, TURN_BYTES},
 };
 use futures_util::Stream;

@@ -13,7 +13,7 @@ use crate::{
     failure::{Failure, Subreason},
     file_limit::HTTP_CONNECTIONS,
     metrics::CONTENT_TYPE,
-    request::context::{CallContext, Caller, Identity},
+    request::{CallContext, Caller, Identity},
 };
 use axum::{
     Router,

@@ -9,7 +9,7 @@ use crate::{
     formation::{Formation, FormationRecord, Formed},
     forward::{ForwardReply, wire},
     listener::kafka::registered_name,
-    request::context::CallContext,
+    request::CallContext,
     tasks,
 };
 use imprint_proto::{envelope, ids::NodeId};

@@ -1,6 +1,6 @@
 //! Dispatches internal RPCs to Raft, formation or the handler of forwarded requests.
 
-use crate::forward::{WireError, wire::Forwarded};
+use crate::forward::{Forwarded, WireError};
 use crate::{
     core::Core,
     formation::{Access, Formation},

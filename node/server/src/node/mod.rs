@@ -137,44 +137,33 @@ impl Node {
     /// Opens the data directory, listens, and begins to form or find the cluster. Returns as soon as
     /// the node answers calls; [`RunningNode::wait_ready`] waits for more.
     pub async fn start(config: NodeConfig, seams: Seams) -> Result<RunningNode, NodeError> {
-        Self::start_with(config, Settings::default(), seams).await
+        Self::assemble(config, seams, None).await
     }
 
-    /// As [`Node::start`], with values for the keys that [`NodeConfig`] does not hold.
-    pub async fn start_with(
-        config: NodeConfig,
-        settings: Settings,
-        seams: Seams,
-    ) -> Result<RunningNode, NodeError> {
-        Self::assemble(config, settings, seams, None).await
-    }
-
-    /// As [`Node::start_with`], for a simulation: `bucket` stands for whatever URL tiered storage has.
+    /// As [`Node::start`], for a simulation: `bucket` stands for whatever URL tiered storage has.
     pub async fn start_with_bucket(
         config: NodeConfig,
-        settings: Settings,
         seams: Seams,
         bucket: Arc<dyn Bucket>,
     ) -> Result<RunningNode, NodeError> {
-        Self::assemble(config, settings, seams, Some(bucket)).await
+        Self::assemble(config, seams, Some(bucket)).await
     }
 
     /// Boxed, so that this crate compiles the future.
     fn assemble(
         config: NodeConfig,
-        settings: Settings,
         seams: Seams,
         bucket: Option<Arc<dyn Bucket>>,
     ) -> BoxFuture<'static, Result<RunningNode, NodeError>> {
-        Box::pin(Self::open(config, settings, seams, bucket))
+        Box::pin(Self::open(config, seams, bucket))
     }
 
     async fn open(
         config: NodeConfig,
-        settings: Settings,
         mut seams: Seams,
         bucket: Option<Arc<dyn Bucket>>,
     ) -> Result<RunningNode, NodeError> {
+        let settings = config.settings.clone();
         // Certificates are checked against the machine's clock: cluster time needs connections first.
         let tls = NodeTls::load(&config, &settings, &seams.io).await;
         let tls = tls.map_err(|error| NodeError::Listen {
@@ -255,7 +244,7 @@ impl Node {
             keys::GROUPS_FORGET_AFTER.path,
             forget_after.unwrap_or_default(),
         );
-        let core = Core::with_settings(parts, &settings);
+        let core = Core::new(parts, &settings);
         let may_have_settings = version::feature(version::CLUSTER_SETTINGS)
             .is_some_and(|it| it.since <= storage.mark.active);
         core.node.resume_settings(

@@ -30,7 +30,7 @@ use imprint_raft::{
         history::{Catalog, LogReader},
     },
     rpc::PeerTable,
-    throttle::{Throttle, Unthrottled},
+    throttle::Throttle,
 };
 use std::{ops::Range, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};
@@ -69,14 +69,6 @@ impl RaftReplica {
             .await
             .map_err(|error| ReadError::Io(error.to_string()))?
             .map_err(read_error)
-    }
-}
-
-fn in_pieces(read: journal::StampedRead) -> ReadBatches {
-    ReadBatches {
-        pieces: pieces_of(&read.batches),
-        next_offset: read.next_offset,
-        epochs: read.epochs,
     }
 }
 
@@ -148,7 +140,7 @@ impl Replica for RaftReplica {
         let later = self.journal().oldest_segments(segments_from(&catalog), 0).1;
         let (bytes, files) = match catalog.has_uploads() {
             true => {
-                let status = self.group.tier_status();
+                let status = self.group.history().tier_status();
                 let evicted = catalog
                     .rows
                     .partition_point(|row| row.to <= status.local_start);
@@ -247,18 +239,9 @@ impl Replica for RaftReplica {
         expected_offset: Option<u64>,
         deadline: Instant,
     ) -> Result<Proposed, ProposeError> {
-        refusal_as_text(self.append(batch, expected_offset, deadline).await)
-    }
-
-    async fn append(
-        &self,
-        batch: AdmittedBatch,
-        expected_offset: Option<u64>,
-        deadline: Instant,
-    ) -> Appended {
         self.check_clock()?;
-        let result = self.group.append(batch, expected_offset, deadline).await;
-        appended(result, deadline)
+        let result = self.group.propose(batch, expected_offset, deadline).await;
+        outcome(result, deadline)
     }
 
     fn lane(&self) -> Result<Box<dyn Lane>, ProposeError> {
@@ -285,23 +268,9 @@ impl Replica for RaftReplica {
         offset: u64,
         below: u64,
         max_bytes: u64,
-    ) -> Result<ReadBatches, ReadError> {
+    ) -> Result<journal::StampedRead, ReadError> {
         let read = self.log().read(offset, below, max_bytes).await;
-        read.map(in_pieces).map_err(read_error)
-    }
-
-    fn try_read(&self, offset: u64, below: u64, max_bytes: u64) -> Option<ReadBatches> {
-        self.try_batches(offset..below, max_bytes).map(in_pieces)
-    }
-
-    async fn read_at_most(
-        &self,
-        offset: u64,
-        below: u64,
-        max_bytes: u64,
-    ) -> Result<Result<ReadBatches, u64>, ReadError> {
-        let read = self.batches_at_most(offset..below, max_bytes).await?;
-        Ok(read.map(in_pieces))
+        read.map_err(read_error)
     }
 
     fn tail_batches(&self, offsets: Range<u64>, max_bytes: u64) -> Option<journal::StampedRead> {
@@ -376,7 +345,8 @@ impl Replica for RaftReplica {
         let manifest = self.journal().manifest();
         if let Some(row) = manifest.row_at(offset)
             && row.is_uploaded()
-            && (manifest.log_start..self.group.tier_status().local_start).contains(&offset)
+            && (manifest.log_start..self.group.history().tier_status().local_start)
+                .contains(&offset)
         {
             return Ok(Some(history::estimate_stamp(row, offset)));
         }
@@ -406,15 +376,7 @@ impl Replica for RaftReplica {
         changed.map_err(|error| propose_error(error, deadline))
     }
 
-    async fn digest(&self, upto: u64) -> Result<LogDigest, ReadError> {
-        self.digest_throttled(upto, Arc::new(Unthrottled)).await
-    }
-
-    async fn digest_throttled(
-        &self,
-        upto: u64,
-        throttle: Arc<dyn Throttle>,
-    ) -> Result<LogDigest, ReadError> {
+    async fn digest(&self, upto: u64, throttle: Arc<dyn Throttle>) -> Result<LogDigest, ReadError> {
         let digest = self
             .off_runtime(move |journal| journal.digest_throttled(upto, &*throttle))
             .await?;

@@ -17,14 +17,16 @@ use crate::version::{
 };
 use imprint_proto::ids::NodeId;
 use imprint_raft::{
-    datadir::restored,
+    datadir::{
+        identity::{self, Identity, IdentityError},
+        restored,
+        version_mark::{self, Mark, MarkError},
+    },
     disk::{DirLock, Disk, Io, is_no_space, offloaded},
-    identity::{self, Identity, IdentityError},
     journal::set_aside_unknown_groups,
     meta::{MemMeta, MetaError, MetaStore},
     seams::Entropy,
     statelog::{Presence, StateLog, StateLogError, pass_over_terms},
-    version_mark::{self, Mark, MarkError},
 };
 use std::{
     io,
@@ -260,7 +262,7 @@ fn open(
         meta: meta_store(io, dir, open_meta)?,
         maybe_restored,
         restored_us,
-        expiry_time_us: imprint_raft::expiry_time::load(disk, dir),
+        expiry_time_us: imprint_raft::datadir::expiry_time::load(disk, dir),
         settings: crate::tasks::cluster_settings::load(disk, dir),
         holds_tiering,
         mark: Mark::default(),

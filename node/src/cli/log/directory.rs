@@ -8,8 +8,8 @@ use super::inspect::formation;
 use super::show::inline;
 use bytes::Bytes;
 use imprint_raft::causes::with_causes;
+use imprint_raft::datadir::identity::IdentityError;
 use imprint_raft::disk::{DirLock, RealDisk};
-use imprint_raft::identity::IdentityError;
 use imprint_raft::meta;
 use imprint_raft::offline::check::{
     self, CheckError, Item, Options, Place, Range, Report, Verdict,

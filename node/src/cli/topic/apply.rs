@@ -133,7 +133,7 @@ struct Done {
 pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CliError> {
     let written = read(&args.file)?;
     // A mistake is reported without a cluster too.
-    let largest = settings::find(MAX_BATCH_BYTES.name).map_or(0, |setting| setting.max);
+    let largest = settings::range_of(MAX_BATCH_BYTES.name).map_or(0, |range| range.max);
     check(&args.file, &written, largest)?;
     let limits = context.admin().limits().await?;
     let max_batch_bytes = limits.max_topic_batch_bytes.max(limits.max_batch_bytes);

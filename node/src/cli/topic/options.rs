@@ -5,7 +5,7 @@ use crate::cli::exit::CliError;
 use crate::cli::output::{self, Table, table};
 use imprint_client::v1;
 use imprint_node_state::controller::settings::{
-    self, CLEANUP_POLICY, Kind, ROWS, Row, SETTINGS, TRANSACTIONS, TopicSettings, Unit,
+    self, CLEANUP_POLICY, Kind, ROWS, Row, TRANSACTIONS, TopicSettings, Unit,
 };
 use imprint_node_state::support::btree;
 use imprint_node_state::support::suggest::suggest;
@@ -68,7 +68,10 @@ fn unit(unit: Unit) -> &'static str {
 /// A topic's settings with their units; those left at their default are told apart.
 pub(super) fn in_force(topic: &v1::Topic) -> Table {
     let mut table = Table::new(&["SETTING", "VALUE"]);
-    let known = SETTINGS.iter().map(|setting| (setting.name, None));
+    let numbers = ROWS
+        .iter()
+        .filter(|row| matches!(row.kind, Kind::Number(_)));
+    let known = numbers.map(|row| (row.name, None));
     let mut rows = btree::map(known);
     for (name, value) in &topic.settings {
         rows.insert(name, Some(value));
@@ -76,8 +79,8 @@ pub(super) fn in_force(topic: &v1::Topic) -> Table {
     let parsed = TopicSettings::of(&topic.settings.clone().into_iter().collect());
     let is_held_back = parsed.cleanup_policy.compacts() && !parsed.is_compacted();
     for (name, value) in rows {
-        let shown = match (value, settings::find(name)) {
-            (Some(value), _) if name == CLEANUP_POLICY.name && is_held_back => {
+        let shown = match value {
+            Some(value) if name == CLEANUP_POLICY.name && is_held_back => {
                 format!(
                     "{value} (nothing is compacted until `{}`)",
                     suggest("topic alter")
@@ -85,9 +88,10 @@ pub(super) fn in_force(topic: &v1::Topic) -> Table {
                         .flag("--set", "compaction=true")
                 )
             }
-            (Some(value), _) => settings::show(name, value),
-            (None, setting) => {
-                let default = setting.map_or("", |setting| setting.default);
+            Some(value) => settings::show(name, value),
+            None => {
+                let row = ROWS.iter().find(|row| row.name == name);
+                let default = row.map_or("", |row| row.default);
                 format!("default: {}", settings::show(name, default))
             }
         };

@@ -24,19 +24,11 @@ pub trait History: Send + Sync {
     fn manifest(&self) -> Arc<Manifest>;
     /// The files that this replica lacks.
     fn status(&self) -> HistoryStatus;
-    /// Reads all local files, and returns the names of the damaged and the lost ones, but not of those that are yet to be copied.
-    /// Their repair follows. A bad copy of the manifest is rewritten at once.
-    async fn check_files(&self) -> io::Result<Vec<String>>;
-    /// As [`History::check_files`], for as long and as fast as `throttle` allows.
-    #[doc(hidden)]
-    async fn check_files_throttled(&self, _throttle: Arc<dyn Throttle>) -> io::Result<Vec<String>> {
-        self.check_files().await
-    }
+    /// Reads all local files, as fast as `throttle` allows. Returns the names of the damaged and the lost ones, but not of those that are
+    /// yet to be copied. Their repair follows. A bad copy of the manifest is rewritten at once.
+    async fn check_files(&self, throttle: Arc<dyn Throttle>) -> io::Result<Vec<String>>;
     /// What the whole node has read from buckets.
-    #[doc(hidden)]
-    fn downloaded_bytes(&self) -> u64 {
-        0
-    }
+    fn downloaded_bytes(&self) -> u64;
     /// The current term, if this replica leads. A step takes effect only in the term that it is given.
     fn leader_term(&self) -> Option<u64>;
     /// The first offset of the active segment, if that has messages and no committed roll entry closes it.
@@ -61,73 +53,48 @@ pub trait History: Send + Sync {
     async fn give_up(&self, term: u64, row: &Row) -> Result<(), StepError>;
     /// What is on the disk and in the bucket. Uses only memory.
     fn tier_status(&self) -> TierStatus;
-    /// Uploads the next rows in one step, and returns their number. With none to upload it wakes nothing.
-    async fn upload(
-        &self,
-        term: u64,
-        prefix: &str,
-        is_wanted: IsWanted<'_>,
-    ) -> Result<usize, TierError>;
-    /// Drops the local copies of the uploaded rows that `keep` does not cover, and of any while the disk is low.
-    async fn evict(&self, keep: LocalRetention) -> Result<(), TierError>;
     /// Deletes the objects that the manifest does not name, if a sweep found them so `interval` ago.
     async fn sweep(&self, prefix: &str, interval: Duration) -> Result<(), TierError>;
     /// Reads a row's objects, and describes each that is missing or altered.
     async fn verify_row(&self, row: &Row) -> Result<Vec<String>, TierError>;
     /// `None` if a read at `offset` would not wait for the bucket. Otherwise the load has begun, and outlives the future.
-    fn remote_wait(&self, offset: u64) -> Option<BoxFuture<'static, ()>>;
-    /// As [`History::remote_wait`]. Readers with different numbers take turns.
-    fn remote_wait_for(&self, offset: u64, _reader: u64) -> Option<BoxFuture<'static, ()>> {
-        self.remote_wait(offset)
-    }
-    /// As [`History::evict`], up to the first upload whose Prepare entry fails `is_protected`.
-    async fn evict_protected(
+    /// Readers with different numbers take turns.
+    fn remote_wait(&self, offset: u64, reader: u64) -> Option<BoxFuture<'static, ()>>;
+    /// Drops the local copies of the uploaded rows that `keep` does not cover, and of any while the disk is low. Stops at
+    /// the first upload whose Prepare entry fails `is_protected`.
+    async fn evict(
         &self,
-        _keep: LocalRetention,
-        _is_protected: &(dyn Fn(LogPos) -> bool + Send + Sync),
-    ) -> Result<(), TierError> {
-        Err(TierError::NoBucket)
-    }
+        keep: LocalRetention,
+        is_protected: &(dyn Fn(LogPos) -> bool + Send + Sync),
+    ) -> Result<(), TierError>;
     /// As [`History::verify_row`], for the copies of the objects in another bucket.
-    async fn verify_copy(
-        &self,
-        _row: &Row,
-        _copy: Arc<dyn Bucket>,
-    ) -> Result<Vec<String>, TierError> {
-        Err(TierError::NoBucket)
-    }
-    /// As [`History::upload`]. No row that ends above offset `below` is uploaded for the first time.
-    async fn upload_below(
+    async fn verify_copy(&self, row: &Row, copy: Arc<dyn Bucket>)
+    -> Result<Vec<String>, TierError>;
+    /// Uploads the next rows in one step, and returns their number. With none to upload it wakes nothing.
+    /// No row that ends above offset `below` is uploaded for the first time.
+    async fn upload(
         &self,
         term: u64,
         prefix: &str,
-        _below: u64,
+        below: u64,
         is_wanted: IsWanted<'_>,
-    ) -> Result<usize, TierError> {
-        self.upload(term, prefix, is_wanted).await
-    }
+    ) -> Result<usize, TierError>;
     /// The manifest, and which of its files are compressed.
     fn catalog(&self) -> Arc<Catalog> {
         self.local_journal().catalog()
     }
     /// The rows that are still to be compressed, oldest first. Uses only memory.
-    fn files_to_compress(&self) -> Vec<Row> {
-        Vec::new()
-    }
+    fn files_to_compress(&self) -> Vec<Row>;
     /// Replaces the row's file with a compressed one unless it would shrink little, and returns the bytes saved.
     async fn compress(
         &self,
-        _term: u64,
-        _row: &Row,
-        _bytes_per_second: u64,
-        _is_wanted: IsWanted<'_>,
-    ) -> Result<u64, StepError> {
-        Err(StepError::NotWanted)
-    }
+        term: u64,
+        row: &Row,
+        bytes_per_second: u64,
+        is_wanted: IsWanted<'_>,
+    ) -> Result<u64, StepError>;
     /// Compresses a few blocks of the committed `offsets`. Empty if they can't be read.
-    async fn sample_compression(&self, _offsets: Range<u64>) -> Sample {
-        Sample::default()
-    }
+    async fn sample_compression(&self, offsets: Range<u64>) -> Sample;
 }
 
 impl dyn Replica + '_ {
@@ -158,9 +125,9 @@ impl dyn Replica + '_ {
         evicted_end.max(self.offsets().start)
     }
 
-    /// See [`History::remote_wait_for`].
+    /// See [`History::remote_wait`].
     pub fn remote_wait(&self, offset: u64, reader: u64) -> Option<BoxFuture<'static, ()>> {
-        self.history()?.remote_wait_for(offset, reader)
+        self.history()?.remote_wait(offset, reader)
     }
 
     /// Offsets below this are read from history files; 0 without history.

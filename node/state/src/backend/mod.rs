@@ -7,19 +7,19 @@
 mod history;
 pub mod lane;
 
+use crate::controller::ControllerState;
 pub use crate::controller::RollSettings;
-use crate::controller::{ControllerState, Volumes};
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::{FutureExt, future::BoxFuture};
+use futures_util::future::BoxFuture;
 pub use history::{History, IsWanted};
 use imprint_proto::{
-    batch::{AdmittedBatch, StampedBatch, Ticket, batches_in},
+    batch::{AdmittedBatch, StampedBatch, Ticket},
     ids::{GroupId, NodeId, ReplicaId},
     v1::AbortedTransaction,
 };
 use imprint_raft::consensus::Machine;
-pub use imprint_raft::consensus::ReplicationProgress;
+pub use imprint_raft::consensus::{Proposed, ReplicationProgress};
 pub use imprint_raft::journal::ProducerRefusal;
 use imprint_raft::journal::{StampedRead, TransactionRefusal};
 use imprint_raft::throttle::Throttle;
@@ -39,21 +39,6 @@ pub struct LogOffsets {
     pub synced: u64,
 }
 
-/// What a committed batch got.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Proposed {
-    pub base_offset: u64,
-    /// Offset of the batch's last message.
-    pub last_offset: u64,
-    /// Server time stamped at append, microseconds since the Unix epoch.
-    pub timestamp_us: u64,
-    pub epoch: u64,
-    /// The state machine's answer; empty for partitions.
-    pub reply: Bytes,
-    /// Nothing was appended: its producer had sent the batch before, and it was stored there.
-    pub duplicate: bool,
-}
-
 /// Why a proposal has no result.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
@@ -66,6 +51,9 @@ pub enum ProposeError {
     /// Nothing was appended: the batch's producer may not store it.
     #[error(transparent)]
     Producer(ProducerRefusal),
+    /// Nothing was appended.
+    #[error(transparent)]
+    Transaction(TransactionRefusal),
     /// Nothing was appended.
     #[error("the append refused the batch: {0}")]
     Refused(String),
@@ -95,29 +83,6 @@ pub enum ReadError {
     Corrupt(String),
     #[error("the log can't be read: {0}")]
     Io(String),
-}
-
-/// Whole batches, as stored.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct ReadBatches {
-    /// Their bytes, back to back; a piece may be a part of a batch.
-    pub pieces: Vec<Bytes>,
-    /// Where the next read goes on.
-    pub next_offset: u64,
-    /// (epoch, first returned offset in it).
-    pub epochs: Vec<(u64, u64)>,
-}
-
-impl ReadBatches {
-    #[doc(hidden)]
-    pub fn parse(self) -> Result<StampedRead, ReadError> {
-        let batches = batches_in(&self.pieces);
-        Ok(StampedRead {
-            batches: batches.map_err(|error| ReadError::Corrupt(error.to_string()))?,
-            next_offset: self.next_offset,
-            epochs: self.epochs,
-        })
-    }
 }
 
 /// The bytes of the batches, back to back, without a copy.
@@ -163,19 +128,6 @@ pub struct SegmentSummary {
 /// What came of a batch that was submitted; at the latest by its deadline.
 pub type Outcome = BoxFuture<'static, Result<Proposed, ProposeError>>;
 
-/// A proposal's result. A transaction refusal is the inner error, since [`ProposeError`] is exhaustive and could only hold its text.
-pub type Appended = Result<Result<Proposed, TransactionRefusal>, ProposeError>;
-
-/// For a backend that implements only the methods that return [`ProposeError`].
-fn parse_refusal(result: Result<Proposed, ProposeError>) -> Appended {
-    if let Err(ProposeError::Refused(text)) = &result
-        && let Some(refusal) = TransactionRefusal::of_text(text)
-    {
-        return Ok(Err(refusal));
-    }
-    result.map(Ok)
-}
-
 /// Batches of one proposer, many of them under way, stored in the order submitted. None is stored behind one that failed, and
 /// all belong to one leadership.
 #[async_trait]
@@ -189,16 +141,6 @@ pub trait Lane: Send + Sync {
         expected_offset: Option<u64>,
         deadline: Instant,
     ) -> Result<Outcome, ProposeError>;
-    /// As [`Lane::submit`], with a typed transaction refusal.
-    async fn append(
-        &mut self,
-        batch: AdmittedBatch,
-        expected_offset: Option<u64>,
-        deadline: Instant,
-    ) -> Result<BoxFuture<'static, Appended>, ProposeError> {
-        let outcome = self.submit(batch, expected_offset, deadline).await?;
-        Ok(Box::pin(outcome.map(parse_refusal)))
-    }
 }
 
 /// One replica on this node.
@@ -226,68 +168,23 @@ pub trait Replica: Send + Sync {
         expected_offset: Option<u64>,
         deadline: Instant,
     ) -> Result<Proposed, ProposeError>;
-    /// As [`Replica::propose`], with a typed transaction refusal.
-    async fn append(
-        &self,
-        batch: AdmittedBatch,
-        expected_offset: Option<u64>,
-        deadline: Instant,
-    ) -> Appended {
-        parse_refusal(self.propose(batch, expected_offset, deadline).await)
-    }
     /// Begins to append in order, without waiting in between. An error means that this replica doesn't lead.
     fn lane(&self) -> Result<Box<dyn Lane>, ProposeError>;
     /// Confirms that this replica leads and sees everything acknowledged before.
     async fn linearize(&self, deadline: Instant) -> Result<(), LinearizeError>;
     /// Batches from the one that holds `offset`, below `below`, at least one if there is one.
     async fn read(&self, offset: u64, below: u64, max_bytes: u64)
-    -> Result<ReadBatches, ReadError>;
-    /// As [`Replica::read`], if that needs no waiting.
-    fn try_read(&self, _offset: u64, _below: u64, _max_bytes: u64) -> Option<ReadBatches> {
-        None
-    }
-    /// The bytes of the batch that holds `offset`, if they can be told without reading it.
-    async fn batch_length(&self, _offset: u64) -> Option<u64> {
-        None
-    }
-    /// As [`Replica::read`], unless the first batch is larger than `max_bytes`: then the inner error is its size.
-    async fn read_at_most(
-        &self,
-        offset: u64,
-        below: u64,
-        max_bytes: u64,
-    ) -> Result<Result<ReadBatches, u64>, ReadError> {
-        match self.batch_length(offset).await {
-            Some(first) if first > max_bytes => Ok(Err(first)),
-            _ => self.read(offset, below, max_bytes).await.map(Ok),
-        }
-    }
+    -> Result<StampedRead, ReadError>;
     /// As [`Replica::try_batches`], but only from the tail cache, which needs no copy and no check.
-    fn tail_batches(&self, _offsets: Range<u64>, _max_bytes: u64) -> Option<StampedRead> {
-        None
-    }
-    /// As [`Replica::try_read`], parsed.
-    fn try_batches(&self, offsets: Range<u64>, max_bytes: u64) -> Option<StampedRead> {
-        self.try_read(offsets.start, offsets.end, max_bytes)?
-            .parse()
-            .ok()
-    }
-    /// As [`Replica::read_at_most`], parsed.
+    fn tail_batches(&self, offsets: Range<u64>, max_bytes: u64) -> Option<StampedRead>;
+    /// As [`Replica::read`], if that needs no waiting.
+    fn try_batches(&self, offsets: Range<u64>, max_bytes: u64) -> Option<StampedRead>;
+    /// As [`Replica::read`], unless the first batch is larger than `max_bytes`: then the inner error is its size.
     async fn batches_at_most(
         &self,
         offsets: Range<u64>,
         max_bytes: u64,
-    ) -> Result<Result<StampedRead, u64>, ReadError> {
-        Ok(
-            match self
-                .read_at_most(offsets.start, offsets.end, max_bytes)
-                .await?
-            {
-                Ok(read) => Ok(read.parse()?),
-                Err(first_batch) => Err(first_batch),
-            },
-        )
-    }
+    ) -> Result<Result<StampedRead, u64>, ReadError>;
     /// The last epoch not above the given one, and the first offset of a later one or the log's end. Epoch 0: none known.
     fn end_of_epoch(&self, epoch: u64) -> (u64, u64);
     /// How long ago it last knew that it was up to date. Zero only on a leader; `None`: not since it was opened.
@@ -297,23 +194,14 @@ pub trait Replica: Send + Sync {
     /// Advances a search of committed offsets by record time; `None` where the log has no index for it.
     async fn step_by_record_time(
         &self,
-        _offsets: Range<u64>,
-        _target_ms: Option<i64>,
-        _max_bytes: u64,
-    ) -> Option<imprint_raft::journal::TimeStep> {
-        None
-    }
+        offsets: Range<u64>,
+        target_ms: Option<i64>,
+        max_bytes: u64,
+    ) -> Option<imprint_raft::journal::TimeStep>;
     /// The segments that are stored, in order, with history files as sealed ones. A trimmed one may still be among them.
     fn segments(&self) -> Vec<SegmentSummary>;
     /// The first `max` of those that end after `offset`, and the bytes of the ones that follow them.
-    #[doc(hidden)]
-    fn oldest_segments(&self, offset: u64, max: usize) -> (Vec<SegmentSummary>, u64) {
-        let mut listed = self.segments();
-        listed.retain(|segment| segment.end_offset > offset);
-        let rest = listed.drain(max.min(listed.len())..);
-        let bytes = rest.map(|segment| segment.bytes).sum();
-        (listed, bytes)
-    }
+    fn oldest_segments(&self, offset: u64, max: usize) -> (Vec<SegmentSummary>, u64);
     /// First offset of the segment that is written; `None` before the first message.
     fn active_segment(&self) -> Option<u64>;
     /// Server time of the batch that holds this offset, microseconds; `None` if it isn't there. An estimate inside a file that
@@ -326,17 +214,8 @@ pub trait Replica: Send + Sync {
     async fn trim(&self, upto: u64, deadline: Instant) -> Result<u64, ProposeError>;
     /// Changes where segments end, from here on in the log. A second time changes nothing.
     async fn change_roll(&self, roll: RollSettings, deadline: Instant) -> Result<(), ProposeError>;
-    /// Digest of the bytes from the start up to `upto`, an offset that ends a batch.
-    async fn digest(&self, upto: u64) -> Result<LogDigest, ReadError>;
-    /// As [`Replica::digest`], for as long and as fast as `throttle` allows.
-    #[doc(hidden)]
-    async fn digest_throttled(
-        &self,
-        upto: u64,
-        _throttle: Arc<dyn Throttle>,
-    ) -> Result<LogDigest, ReadError> {
-        self.digest(upto).await
-    }
+    /// Digest of the bytes from the start up to `upto`, an offset that ends a batch. Reads for as long and as fast as `throttle` allows.
+    async fn digest(&self, upto: u64, throttle: Arc<dyn Throttle>) -> Result<LogDigest, ReadError>;
     /// What of the log is damaged here; it is being fetched from other replicas.
     fn damage(&self) -> Vec<DamagedRange>;
     /// Why that failed when it was tried last, or why its leader can't bring the replica on; empty if nothing of the kind is known.
@@ -352,67 +231,37 @@ pub trait Replica: Send + Sync {
     /// The nodes of the replicas that vote.
     fn voter_nodes(&self) -> Vec<NodeId>;
     /// Whether the log has, or had, a transactional batch.
-    fn has_transactions(&self) -> bool {
-        false
-    }
+    fn has_transactions(&self) -> bool;
     /// The last stable offset at that commit point; `None` until the replica has caught up enough to tell.
-    fn stable_offset(&self, commit: u64) -> Option<u64> {
-        Some(commit)
-    }
+    fn stable_offset(&self, commit: u64) -> Option<u64>;
     /// The aborted transactions that overlap offsets below the last stable offset.
-    async fn aborted(&self, _offsets: Range<u64>) -> Result<Vec<AbortedTransaction>, ReadError> {
-        Ok(Vec::new())
-    }
+    async fn aborted(&self, offsets: Range<u64>) -> Result<Vec<AbortedTransaction>, ReadError>;
     /// The ticket to take before asking the transaction coordinator about a batch; `None` if it need not be asked.
-    fn ticket_for(&self, _batch: &AdmittedBatch) -> Option<Ticket> {
-        None
-    }
+    fn ticket_for(&self, batch: &AdmittedBatch) -> Option<Ticket>;
     /// Whether an append of this producer would still accept the ticket.
-    #[doc(hidden)]
-    fn ticket_holds(&self, _producer_id: u64, _ticket: Ticket) -> bool {
-        false
-    }
+    fn ticket_holds(&self, producer_id: u64, ticket: Ticket) -> bool;
     /// Whether the producer has a transaction open in the log, in this epoch.
-    fn has_open_transaction(&self, _stamp: imprint_proto::batch::ProducerStamp) -> bool {
-        false
-    }
+    fn has_open_transaction(&self, stamp: imprint_proto::batch::ProducerStamp) -> bool;
     /// The producers that the log remembers.
-    fn producer_states(&self) -> Vec<imprint_raft::journal::ProducerState> {
-        Vec::new()
-    }
+    fn producer_states(&self) -> Vec<imprint_raft::journal::ProducerState>;
     /// How many transactions are open in the log, and how many may be.
-    fn open_transactions(&self) -> Option<(usize, usize)> {
-        None
-    }
+    fn open_transactions(&self) -> Option<(usize, usize)>;
     /// Producers that the log evicted before they expired, since this replica was opened.
-    fn producers_evicted(&self) -> u64 {
-        0
-    }
+    fn producers_evicted(&self) -> u64;
     /// Sets how many producers the log remembers, through an entry in it.
     async fn limit_producers(
         &self,
-        _max: std::num::NonZeroU32,
-        _deadline: Instant,
-    ) -> Result<(), ProposeError> {
-        Ok(())
-    }
+        max: std::num::NonZeroU32,
+        deadline: Instant,
+    ) -> Result<(), ProposeError>;
     /// Forgets the producers of a restored log that ends at offset `end`, through an entry in it.
-    async fn forget_producers(&self, _end: u64, _deadline: Instant) -> Result<(), ProposeError> {
-        Ok(())
-    }
+    async fn forget_producers(&self, end: u64, deadline: Instant) -> Result<(), ProposeError>;
     /// Whether the log remembers a producer.
-    fn knows_producer(&self, producer_id: u64) -> bool {
-        let states = self.producer_states();
-        states.iter().any(|state| state.producer_id == producer_id)
-    }
+    fn knows_producer(&self, producer_id: u64) -> bool;
     /// How far the Raft log is committed and replicated.
-    fn replication_progress(&self) -> ReplicationProgress {
-        ReplicationProgress::default()
-    }
+    fn replication_progress(&self) -> ReplicationProgress;
     /// `None` if this kind of replica cannot have history.
-    fn history(&self) -> Option<&dyn History> {
-        None
-    }
+    fn history(&self) -> Option<&dyn History>;
 }
 
 /// Offsets of which this node's bytes are bad or missing.
@@ -482,50 +331,32 @@ pub trait Replicas: Send + Sync {
     fn stored_groups(&self) -> Vec<GroupId>;
     /// The replicas that are closed until they were repaired, the controller's among them.
     fn down(&self) -> Vec<DownReplica>;
-    async fn open(&self, replica: OpenReplica) -> Result<(), ReplicaError>;
+    /// Opens a replica, and initializes its Raft group if that is new.
+    async fn open(
+        &self,
+        replica: OpenReplica,
+        machine: Box<dyn Machine>,
+    ) -> Result<(), ReplicaError>;
     /// Opens a replica of a Raft group that exists, so it never initializes one.
-    async fn join(&self, replica: OpenReplica) -> Result<(), ReplicaError> {
-        self.open(replica).await
-    }
-    /// As [`Replicas::open`], with the replica's state machine. By default the implementation makes its own.
-    async fn open_with(
+    async fn join(
         &self,
         replica: OpenReplica,
-        _machine: Box<dyn Machine>,
-    ) -> Result<(), ReplicaError> {
-        self.open(replica).await
-    }
-    /// The same for [`Replicas::join`].
-    async fn join_with(
-        &self,
-        replica: OpenReplica,
-        _machine: Box<dyn Machine>,
-    ) -> Result<(), ReplicaError> {
-        self.join(replica).await
-    }
+        machine: Box<dyn Machine>,
+    ) -> Result<(), ReplicaError>;
     /// Declares that the log of the replica about to be opened begins at `offset`, as a restored partition's may.
-    fn set_first_offset(&self, _group: GroupId, _offset: u64) {}
+    fn set_first_offset(&self, group: GroupId, offset: u64);
     /// Declares that the replica about to be opened was never on a lost volume of this node.
-    async fn skip_renewal(&self, _group: GroupId) -> Result<(), ReplicaError> {
-        Ok(())
-    }
+    async fn skip_renewal(&self, group: GroupId) -> Result<(), ReplicaError>;
     /// By group id, the id of each replica that is stored here or waits to be opened.
-    fn replica_ids(&self) -> BTreeMap<u64, u64> {
-        BTreeMap::new()
-    }
+    fn replica_ids(&self) -> BTreeMap<u64, u64>;
     /// Tells a local replica the nodes of its partition's replicas, by replica id.
-    fn reassign(&self, _group: GroupId, _nodes: BTreeMap<u64, NodeId>) {}
+    fn reassign(&self, group: GroupId, nodes: BTreeMap<u64, NodeId>);
     /// For operators, if one of the replica's disk calls hangs. The replica need not be open.
-    #[doc(hidden)]
-    fn hanging_call(&self, _group: GroupId) -> Option<String> {
-        None
-    }
+    fn hanging_call(&self, group: GroupId) -> Option<String>;
     /// The Raft groups that have no leader because a suspect replica here waits, each with the nodes that it waits for.
-    fn awaited_voters(&self) -> BTreeMap<u64, std::collections::BTreeSet<NodeId>> {
-        BTreeMap::new()
-    }
+    fn awaited_voters(&self) -> BTreeMap<u64, std::collections::BTreeSet<NodeId>>;
     /// Lets that replica elect a leader without these nodes.
-    fn waive_voters(&self, _group: GroupId, _nodes: &std::collections::BTreeSet<NodeId>) {}
+    fn waive_voters(&self, group: GroupId, nodes: &std::collections::BTreeSet<NodeId>);
     /// Closes a replica, if it is open, and removes what it stored.
     /// With `keep`, its files go to quarantine.
     async fn remove(&self, group: GroupId, keep: bool) -> Result<(), ReplicaError>;
@@ -556,43 +387,25 @@ pub trait Peers: Send + Sync {
     /// Whether batches are compressed on their way to other replicas.
     fn compress_replication(&self, on: bool);
     /// Whether `node` answers this node but cannot connect to it, so that it cannot replicate to it.
-    fn cannot_dial_us(&self, _node: NodeId) -> bool {
-        false
-    }
+    fn cannot_dial_us(&self, node: NodeId) -> bool;
     /// Why a peer, or this node, is not fit to lead.
-    fn sickness(&self, _node: NodeId) -> Option<imprint_raft::rpc::Sickness> {
-        None
-    }
+    fn sickness(&self, node: NodeId) -> Option<imprint_raft::rpc::Sickness>;
     /// Whether this node is sick while a majority of the nodes works without it.
-    fn is_sidelined(&self) -> bool {
-        false
-    }
+    fn is_sidelined(&self) -> bool;
     /// Whether something is or just was wrong with this node or its links, so that it should get no leaders for a while.
-    fn is_unsteady(&self) -> bool {
-        false
-    }
+    fn is_unsteady(&self) -> bool;
     /// The peer that relays calls to `node`, if `node` is up and this node's link to it is cut.
-    fn relay_to(&self, _node: NodeId) -> Option<NodeId> {
-        None
-    }
+    fn relay_to(&self, node: NodeId) -> Option<NodeId>;
     /// Whether this node or one of its peers relays calls around a cut link.
-    fn knows_cut_link(&self) -> bool {
-        false
-    }
+    fn knows_cut_link(&self) -> bool;
     /// Whether one node is alive for another, if that is known here.
-    fn has_link(&self, _from: NodeId, _to: NodeId) -> Option<bool> {
-        None
-    }
+    fn has_link(&self, from: NodeId, to: NodeId) -> Option<bool>;
     /// How long a peer may be silent.
-    fn liveness_timeout(&self) -> Duration {
-        Duration::from_secs(1)
-    }
+    fn liveness_timeout(&self) -> Duration;
     /// Has the pings say whether this node's disk is slow.
-    fn set_slow_disk(&self, _is_slow: bool) {}
+    fn set_slow_disk(&self, is_slow: bool);
     /// One sentence for each link that is too slow for the configured timeouts.
-    fn slow_links(&self) -> Vec<String> {
-        Vec::new()
-    }
+    fn slow_links(&self) -> Vec<String>;
 }
 
 /// What is known of the cluster as a whole on this node.
@@ -605,19 +418,11 @@ pub trait ClusterView: Send + Sync {
     /// What formation waits for, as a sentence.
     fn waiting_for(&self) -> String;
     /// A node of another cluster that keeps dialling this one, which founded its cluster alone.
-    fn sought_by(&self) -> Option<NodeId> {
-        None
-    }
+    fn sought_by(&self) -> Option<NodeId>;
     /// Whether a member is running, and refuses this node as an older copy. [`ClusterView::waiting_for`] then says so.
-    fn has_newer_data(&self, _node: NodeId) -> bool {
-        false
-    }
-    /// Notes durably which volumes speak for the members, and hears no other any more; the reason why not.
-    async fn follow_volumes(&self, volumes: &Volumes) -> Result<(), String>;
-    /// As [`ClusterView::follow_volumes`], and for the members themselves.
-    async fn follow_members(&self, state: &ControllerState) -> Result<(), String> {
-        self.follow_volumes(&state.volumes).await
-    }
+    fn has_newer_data(&self, node: NodeId) -> bool;
+    /// Notes durably the members and the volumes that speak for them, and hears no other any more; the reason why not.
+    async fn follow_members(&self, state: &ControllerState) -> Result<(), String>;
     /// Notes durably which logical version is in force and which one is agreed to; the reason why not.
     async fn note_versions(&self, active: u32, noted: u32) -> Result<(), String>;
 }

@@ -37,6 +37,7 @@ pub(super) fn check(written: &Written, problems: &mut Vec<ConfigError>) -> NodeC
         (is_unset(keys::LISTEN_CLIENT) && is_unset(keys::LISTEN_HTTP)).then(|| http.clone()),
     ];
     let config = NodeConfig {
+        settings: Settings::of(written),
         node_id: NodeId(reader.get(keys::NODE_ID)),
         data_dir: reader.data_dir(),
         seeds,

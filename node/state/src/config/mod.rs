@@ -65,6 +65,8 @@ pub struct NodeConfig {
     pub shutdown_grace: Duration,
     /// How long a consumer group is kept that nobody uses. `None`: until its space is needed.
     pub forget_groups_after: Option<Duration>,
+    /// Every key as it was written. Where a field above has the key too, the field counts.
+    pub settings: Settings,
 }
 
 /// A place to accept connections and the address that others are told.

@@ -82,7 +82,6 @@ impl Settings {
         load(&args, &BTreeMap::new()).map(|(_, written)| Self::of(&written))
     }
 
-    #[doc(hidden)]
     pub fn get<T>(&self, key: keys::Typed<T>) -> T {
         match &self.in_force {
             Some(in_force) => (key.read)(&in_force.read(), key.path),
@@ -91,7 +90,6 @@ impl Settings {
     }
 
     /// Whether the operator has set the key, if only to its default.
-    #[doc(hidden)]
     pub fn is_given<T>(&self, key: keys::Typed<T>) -> bool {
         self.entries
             .get(key.path)

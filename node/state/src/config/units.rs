@@ -37,7 +37,6 @@ impl HostPort {
     }
 
     /// Where a node listens if it is told only to advertise this address.
-    #[doc(hidden)]
     pub fn default_listen(&self, port: u16) -> Self {
         let host = match (self.is_loopback(), self.host.contains(':')) {
             (true, false) => "127.0.0.1",

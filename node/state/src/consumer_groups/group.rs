@@ -54,7 +54,6 @@ pub struct Slot {
 }
 
 impl Slot {
-    #[doc(hidden)]
     pub fn is_in_use(&self) -> bool {
         self.owner.is_some() || self.committed.is_some()
     }
@@ -89,7 +88,6 @@ pub struct Group {
     pub(super) ids: BTreeMap<String, u64>,
     /// Its Kafka members are in one of these two. While there are any, `members` is empty.
     pub(super) classic: ClassicGroup,
-    #[doc(hidden)]
     pub consumer: ConsumerGroup,
     /// The leader epochs that Kafka clients committed with their offsets, by topic id and partition.
     pub(super) leader_epochs: BTreeMap<(u64, u32), i32>,
@@ -125,7 +123,6 @@ impl Group {
         new.fold((0, 0), |sum, new| (sum.0 + new.0, sum.1 + new.1))
     }
 
-    #[doc(hidden)]
     pub fn partitions(&self) -> usize {
         self.topics
             .values()
@@ -202,7 +199,6 @@ impl Group {
     }
 
     /// Whether this is a consumer group with neither members nor offsets.
-    #[doc(hidden)]
     pub fn is_empty(&self) -> bool {
         self.member_count() == 0 && self.topics.is_empty() && !self.is_share()
     }

@@ -1,4 +1,4 @@
-//! Makes the state of consumer groups a replicated state machine. The public types here are views of the host's.
+//! Makes the state of consumer groups a replicated state machine.
 
 use super::{
     Answer, Command, GROUPS_PARTITIONS, GROUPS_TOPIC, GroupsState, Refusal,
@@ -10,19 +10,16 @@ use crate::{
     controller::{
         self, CreateTopic,
         command::{CommandError, CommandRecord},
-        machine::impl_machine,
     },
     failure::Reason,
-    replicated::{self, Creation, ShardMachine, StateMachine},
+    replicated::{self, Creation, StateMachine},
     version::CONSUMER_GROUPS,
 };
 use bytes::Bytes;
 use imprint_proto::{
-    batch::StampedBatch,
     envelope::{self, EnvelopeError},
     ids::GroupId,
 };
-use imprint_raft::consensus::Machine;
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
@@ -32,7 +29,6 @@ use std::{
     },
     time::Duration,
 };
-use tokio::sync::watch;
 
 /// How far a group is behind in one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,9 +40,6 @@ pub struct Lag {
     /// Age of the oldest message that wasn't read.
     pub age_ms: u64,
 }
-
-/// The queue of commands of one partition of `@groups`.
-pub type Proposals = replicated::Proposals<Answer>;
 
 /// The coordinator's in-memory state.
 #[derive(Debug, Default)]
@@ -64,39 +57,20 @@ pub struct Local {
 }
 
 /// One partition of `@groups` on this node.
-#[derive(Debug, Default)]
-pub struct Shard(Arc<replicated::Shard<GroupsState>>);
-
-impl Shard {
-    /// Looks at the state. Nothing else is applied meanwhile, so it must be short.
-    pub fn read<T>(&self, look: impl FnOnce(&GroupsState) -> T) -> T {
-        self.0.read(look)
-    }
-
-    /// Follows changes of members, assignments and leadership.
-    pub fn watch(&self) -> watch::Receiver<u64> {
-        self.0.watch()
-    }
-}
+pub type Shard = replicated::Shard<GroupsState>;
 
 /// All shards of a node.
 #[derive(Debug, Default)]
 pub struct Shards {
     pub clock: SessionClock,
     /// Those of every internal topic.
-    #[doc(hidden)]
     pub hosted: replicated::Shards,
 }
 
 impl Shards {
     /// The shard of a log, made when its replica is opened or asked for first.
     pub fn of(&self, log: GroupId) -> Arc<Shard> {
-        Arc::new(Shard(self.hosted.of(log)))
-    }
-
-    /// The state machine for a replica of that log.
-    pub fn machine(&self, log: GroupId) -> GroupsMachine {
-        GroupsMachine(ShardMachine::new(self.hosted.of(log)))
+        self.hosted.of(log)
     }
 
     pub fn forget(&self, log: GroupId) {
@@ -105,7 +79,6 @@ impl Shards {
 
     /// The name, member count and generation of the groups that this node coordinates, at most `max` per partition of
     /// `@groups`, and how many were omitted.
-    #[doc(hidden)]
     pub fn memberships(&self, max: usize) -> (Vec<(String, usize, u64)>, u64) {
         let shards = self.hosted.all::<GroupsState>();
         let (mut shown, mut omitted) = (Vec::new(), 0);
@@ -128,7 +101,6 @@ impl Shards {
     }
 
     /// The partitions of groups that [`Shards::lags`] omits.
-    #[doc(hidden)]
     pub fn lags_omitted(&self) -> u64 {
         let shards = self.hosted.all::<GroupsState>();
         shards
@@ -255,35 +227,3 @@ impl StateMachine for GroupsState {
         was_coordinator
     }
 }
-
-/// Applies committed commands to a shard's state.
-#[derive(Debug)]
-pub struct GroupsMachine(ShardMachine<GroupsState>);
-
-impl GroupsMachine {
-    /// A machine in its first state, which shows in the same shard once its replay has caught up.
-    pub fn anew(&self) -> Self {
-        Self(self.0.anew())
-    }
-
-    /// Applies every command of a batch; gives an answer for each.
-    pub fn apply_batch(&mut self, batch: &StampedBatch) -> Bytes {
-        self.0.apply(batch)
-    }
-
-    /// The whole state as versioned bytes.
-    pub fn encode_state(&self) -> Bytes {
-        self.0.snapshot()
-    }
-
-    /// Replaces the state.
-    pub fn restore_state(&mut self, snapshot: Bytes) -> Result<(), String> {
-        self.0.restore(snapshot)
-    }
-
-    fn note_reached(&mut self, pos: imprint_raft::journal::LogPos) {
-        self.0.reached(pos);
-    }
-}
-
-impl_machine!(GroupsMachine);

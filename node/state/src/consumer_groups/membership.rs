@@ -66,7 +66,6 @@ pub trait Membership {
 
 impl Group {
     /// The protocol of the members that it has, or had last. Native if it never had any.
-    #[doc(hidden)]
     pub fn membership(&self) -> &dyn Membership {
         match (self.consumer.is_unused(), self.classic.is_unused()) {
             (false, _) => &self.consumer,
@@ -75,12 +74,10 @@ impl Group {
         }
     }
 
-    #[doc(hidden)]
     pub fn member_count(&self) -> usize {
         self.membership().count()
     }
 
-    #[doc(hidden)]
     pub fn current_generation(&self) -> u64 {
         self.membership().generation()
     }
@@ -91,7 +88,6 @@ impl Group {
     }
 
     /// It stays one until it is deleted, also without members.
-    #[doc(hidden)]
     pub fn is_share(&self) -> bool {
         self.consumer.is_share
     }

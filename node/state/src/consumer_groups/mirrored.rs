@@ -205,7 +205,6 @@ impl Group {
     }
 
     /// Whether the group's offsets are those that a link has last copied.
-    #[doc(hidden)]
     pub fn is_followed(&self) -> bool {
         let is_stale = |(name, key, _): (&str, (u64, u32), bool)| {
             self.mirrored.get(&key) == Some(&STALE) && self.kafka_offset(name, key.1).is_some()
@@ -214,13 +213,11 @@ impl Group {
     }
 
     /// Whether the group still follows its source: it was not moved, and has neither members nor commits here.
-    #[doc(hidden)]
     pub fn is_copy(&self) -> bool {
         self.member_count() == 0 && self.offset_origins().all(|(.., is_copy)| is_copy)
     }
 
     /// The topics in which the group has a copied offset.
-    #[doc(hidden)]
     pub fn mirrored_topics(&self) -> impl Iterator<Item = &str> {
         let has_copy = |id| {
             self.mirrored

@@ -52,7 +52,6 @@ mod offsets;
 mod packed;
 pub mod pending;
 mod records;
-#[doc(hidden)]
 pub mod rewind;
 mod sessions;
 mod state;
@@ -71,7 +70,7 @@ pub use command::{AnswersRecord, GroupAnswerRecord, RefusalRecord};
 pub use empty::KEEP_EMPTY_FOR;
 pub use group::{Committed, Group, Member, Slot, Topic, unknown_member};
 pub use limits::GroupLimits;
-pub use machine::{GroupsMachine, Lag, Proposals, Shard, Shards};
+pub use machine::{Lag, Shard, Shards};
 pub use membership::Protocol;
 pub use records::{
     CommittedRecord, GroupRecord, GroupTopicRecord, GroupsRecord, MemberRecord, PackedTopicRecord,

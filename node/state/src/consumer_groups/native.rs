@@ -83,7 +83,6 @@ impl Group {
             .collect()
     }
 
-    #[doc(hidden)]
     pub fn subscriptions(&self) -> usize {
         self.members.values().map(|member| member.reads.len()).sum()
     }

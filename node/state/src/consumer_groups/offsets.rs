@@ -1,7 +1,7 @@
 //! The committed offsets of a consumer group, which belong to no membership protocol.
 //!
-//! [`Group::store`] stores every commit: native, Kafka's and a transaction's. An offset is kept in its public [`Slot`], which
-//! cannot gain a field, so its leader epoch is kept beside it.
+//! [`Group::store`] stores every commit: native, Kafka's and a transaction's. An offset is kept in its [`Slot`], and its
+//! leader epoch beside it.
 //!
 //! So is a negative offset, which some Kafka clients commit to mean the earliest (-2) or the latest (-1). Only
 //! [`Group::kafka_offset`] returns one. For native readers and for lag, the partition then has no committed offset.
@@ -67,12 +67,10 @@ pub struct KafkaOffset<'a> {
 }
 
 impl Group {
-    #[doc(hidden)]
     pub fn committed(&self, topic: &str, partition: u32) -> Option<&Committed> {
         self.slot(topic, partition)?.committed.as_ref()
     }
 
-    #[doc(hidden)]
     pub fn kafka_offset(&self, topic: &str, partition: u32) -> Option<KafkaOffset<'_>> {
         let key = (self.topics.get(topic)?.topic_id, partition);
         Some(match self.negative.get(&key) {
@@ -93,7 +91,6 @@ impl Group {
     }
 
     /// Whether the partition was added after the group's first commit in its topic.
-    #[doc(hidden)]
     pub fn was_added(&self, topic: &str, partition: u32) -> bool {
         let known = (self.topics.get(topic)).and_then(|it| self.known_partitions.get(&it.topic_id));
         known.is_some_and(|known| partition >= *known)
@@ -112,7 +109,6 @@ impl Group {
     }
 
     /// Whether the members allow a seek in this partition.
-    #[doc(hidden)]
     pub fn can_seek(&self, topic: &str, partition: u32) -> bool {
         let blank = Slot::default();
         let slot = self.slot(topic, partition).unwrap_or(&blank);

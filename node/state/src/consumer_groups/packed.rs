@@ -40,7 +40,6 @@ impl Group {
     }
 
     /// All partitions of one of this group's topics.
-    #[doc(hidden)]
     pub fn slots_of<'a>(&'a self, topic: &'a Topic) -> impl Iterator<Item = (u32, &'a Slot)> {
         let packed = self.packed_topic(topic).into_iter().flat_map(|packed| {
             (0..packed.partitions).filter_map(move |partition| packed.slot(partition))
@@ -48,7 +47,6 @@ impl Group {
         (0..).zip(topic.slots.iter().chain(packed))
     }
 
-    #[doc(hidden)]
     pub fn slot(&self, topic: &str, partition: u32) -> Option<&Slot> {
         let topic = self.topics.get(topic)?;
         match self.packed_topic(topic) {
@@ -57,7 +55,6 @@ impl Group {
         }
     }
 
-    #[doc(hidden)]
     pub fn partitions_of(&self, topic: &Topic) -> usize {
         let packed = self.packed_topic(topic);
         packed.map_or(topic.slots.len(), |packed| packed.partitions as usize)

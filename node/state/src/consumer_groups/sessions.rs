@@ -139,7 +139,6 @@ impl Sessions {
     }
 
     /// Lets a classic member join with this id.
-    #[doc(hidden)]
     pub fn issue(&mut self, member_id: String) {
         if self.issued.len() == ISSUED_IDS {
             self.issued.pop_front();
@@ -148,14 +147,12 @@ impl Sessions {
     }
 
     /// True once for each issued id, so that an expired member cannot return with the partitions that it has lost.
-    #[doc(hidden)]
     pub fn redeem(&mut self, member_id: &str) -> bool {
         let at = self.issued.iter().rposition(|id| id == member_id);
         at.and_then(|at| self.issued.remove(at)).is_some()
     }
 
     /// The commands for the session and rebalance timeouts that have passed.
-    #[doc(hidden)]
     pub fn timeouts(&mut self, state: &GroupsState, now_ms: u64) -> Vec<Bytes> {
         let mut commands = Vec::new();
         for (name, group, member_ids) in self.silent_members(state, now_ms) {
@@ -179,7 +176,6 @@ impl Sessions {
     }
 
     /// What the next coordinator should know, as of the last [`Sessions::timeouts`].
-    #[doc(hidden)]
     pub fn silences(&self, state: &GroupsState, now_ms: u64) -> Silences {
         let mut steps = BTreeMap::new();
         let groups = state.groups_with_members();
@@ -221,7 +217,6 @@ impl Sessions {
     }
 
     /// Notes the state of the controller for which a heartbeat succeeded, or with `None` that one's outcome is open.
-    #[doc(hidden)]
     pub fn answer(&mut self, group: &str, member: &str, state: Option<&Arc<ControllerState>>) {
         if let Some(heard) = self.heard_mut(group, member) {
             heard.answered = state.map(Arc::downgrade);
@@ -229,7 +224,6 @@ impl Sessions {
     }
 
     /// Notes a heartbeat's connection. True if the last one used another, on which its response may have been lost.
-    #[doc(hidden)]
     pub fn reconnects(&mut self, group: &str, member: &str, connection: u64) -> bool {
         self.heard_mut(group, member).is_none_or(|heard| {
             let is_new = heard.connection.replace(connection) != Some(connection);
@@ -239,14 +233,12 @@ impl Sessions {
     }
 
     /// Notes the first response with a member's new epoch, with this many partitions.
-    #[doc(hidden)]
     pub fn announce(&mut self, group: &str, member: &str, epoch: i32, partitions: u32) {
         if let Some(heard) = self.heard_mut(group, member) {
             heard.announced = Some((epoch, partitions));
         }
     }
 
-    #[doc(hidden)]
     pub fn announced(&self, group: &str, member: &str) -> Option<(i32, u32)> {
         self.heard.get(group)?.get(member)?.announced
     }
@@ -255,7 +247,6 @@ impl Sessions {
         self.heard.get_mut(group)?.get_mut(member)
     }
 
-    #[doc(hidden)]
     pub fn answered(&self, group: &str, member: &str) -> Option<Weak<ControllerState>> {
         self.heard.get(group)?.get(member)?.answered.clone()
     }

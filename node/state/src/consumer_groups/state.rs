@@ -31,9 +31,7 @@ pub struct GroupsState {
     pub(super) bounds: Bounds,
     /// Once they are set, `bounds` follows from them, and groups without members are packed.
     limits: Option<GroupLimits>,
-    #[doc(hidden)]
     pub pending: PendingOffsets,
-    #[doc(hidden)]
     pub silences: Silences,
 }
 
@@ -107,7 +105,6 @@ impl GroupsState {
         self.bytes
     }
 
-    #[doc(hidden)]
     pub fn groups_with_members(&self) -> impl Iterator<Item = (&String, &Group)> {
         self.occupied
             .iter()
@@ -115,7 +112,6 @@ impl GroupsState {
     }
 
     /// All groups in the order in which metrics show them: those with members, then the most recently active.
-    #[doc(hidden)]
     pub fn groups_by_activity(&self) -> Vec<(&String, &Group)> {
         let mut groups: Vec<_> = self.groups.iter().collect();
         groups.sort_by_cached_key(|(_, group)| {
@@ -124,30 +120,25 @@ impl GroupsState {
         groups
     }
 
-    #[doc(hidden)]
     pub fn bounds(&self) -> Bounds {
         self.bounds
     }
 
-    #[doc(hidden)]
     pub fn limits(&self) -> Option<GroupLimits> {
         self.limits
     }
 
     /// The size of the state up to which new groups are accepted.
-    #[doc(hidden)]
     pub fn new_group_limit(&self) -> u64 {
         let limit = self.limits.map_or(u64::MAX, |limits| limits.state_bytes);
         limit.min(self.bounds.bytes)
     }
 
     /// Whether commands apply by the rules of logical version 6. Earlier ones must replay as they were applied.
-    #[doc(hidden)]
     pub fn has_kafka_parity(&self) -> bool {
         self.limits.is_some_and(|limits| limits.kafka_parity)
     }
 
-    #[doc(hidden)]
     pub fn notes_partitions(&self) -> bool {
         self.limits.is_some_and(|limits| limits.notes_partitions)
     }
@@ -392,7 +383,6 @@ impl GroupsState {
 
     /// Whether a group can take on these topics. Members of the consumer protocol may subscribe to a topic before it exists, so
     /// their joins could not check that.
-    #[doc(hidden)]
     pub fn check_follow(&self, group: &str, topics: &[super::TopicFacts]) -> Result<(), Refusal> {
         match self
             .group(group)

@@ -120,7 +120,6 @@ impl Mutation for PinLeaders {
 }
 
 impl ControllerState {
-    #[doc(hidden)]
     pub fn is_pinned(&self, partition_id: u64) -> bool {
         self.sections.placement.pinned.contains(&partition_id)
     }
@@ -136,7 +135,6 @@ impl ControllerState {
     }
 
     /// Refuses nodes that cannot be a partition's replicas. The problems for which Kafka has a message come first.
-    #[doc(hidden)]
     pub fn check_assignment(&self, nodes: &[u64]) -> Result<(), Failure> {
         let in_kafka = self.problems_of(nodes).find_map(|problem| match problem {
             Unfit::Empty => Some(invalid(

@@ -361,7 +361,6 @@ impl Answer {
     }
 
     /// The error, if a topic's protection has refused the command.
-    #[doc(hidden)]
     pub fn protection_failure(&self) -> Option<crate::failure::Failure> {
         let is_protected = self.field == super::settings::PROTECTED.name;
         is_protected.then(|| crate::failure::Subreason::TopicProtected.failure(&self.reason))

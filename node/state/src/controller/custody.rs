@@ -44,7 +44,6 @@ impl CustodyRecord {
 
 impl ControllerState {
     /// What showed that another cluster uses the current prefix.
-    #[doc(hidden)]
     pub fn second_owner(&self) -> Option<&str> {
         let (prefix, sign) = self.sections.custody.second_owner.as_ref()?;
         (*prefix == self.sections.tiering.prefix).then_some(sign)

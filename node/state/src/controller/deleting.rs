@@ -102,7 +102,6 @@ impl ControllerState {
     /// The rules by which `topic` may keep fewer records with the settings `after`.
     ///
     /// Only limits in force count, so a limit that the cleanup policy ignores counts once the policy changes.
-    #[doc(hidden)]
     pub fn deleting_rules(&self, topic: &TopicRecord, after: &Settings) -> Vec<&'static Rule> {
         let mirror = self.sections.mirrors.of(topic);
         let is_promoted = mirror.is_some_and(|mirror| mirror.is_promoted());

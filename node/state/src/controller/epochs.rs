@@ -40,7 +40,6 @@ fn raised(base: u32) -> u32 {
 
 impl ControllerState {
     /// What Kafka clients see added to the Raft terms of a partition.
-    #[doc(hidden)]
     pub fn epoch_base(&self, topic_id: u64, index: u32) -> u32 {
         let bases = &self.sections.epochs;
         let own = bases.restarted.get(&(topic_id, index));
@@ -66,7 +65,6 @@ impl ControllerState {
         self.change_epoch_bases(|bases| _ = bases.topics.insert(topic.topic_id, base));
     }
 
-    #[doc(hidden)]
     pub fn highest_epoch_base(&self, topic: &TopicRecord) -> u32 {
         let indexes = (0..).take(topic.partitions.len());
         indexes.fold(0, |base, index| {

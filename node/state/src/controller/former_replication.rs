@@ -16,7 +16,6 @@ envelope! {
 
 impl ControllerState {
     /// The factor that a topic has yet to get back.
-    #[doc(hidden)]
     pub fn former_replication(&self, topic: &TopicRecord) -> Option<u32> {
         let factors = &self.sections.former_replication.factors;
         factors.get(&topic.topic_id).copied()

@@ -83,12 +83,6 @@ impl ControllerMachine {
         }
     }
 
-    fn note_reached(&mut self, pos: LogPos) {
-        if self.gate.reach(pos) {
-            self.publish();
-        }
-    }
-
     /// The whole state as versioned bytes.
     pub fn encode_state(&self) -> Bytes {
         envelope::encode_checked(&self.state.to_record())
@@ -104,32 +98,26 @@ impl ControllerMachine {
     }
 }
 
-/// Implements [`Machine`] by the methods that the type has.
-macro_rules! impl_machine {
-    ($machine:ty) => {
-        impl Machine for $machine {
-            fn fresh(&self) -> Box<dyn Machine> {
-                Box::new(self.anew())
-            }
+impl Machine for ControllerMachine {
+    fn fresh(&self) -> Box<dyn Machine> {
+        Box::new(self.anew())
+    }
 
-            fn apply(&mut self, batch: &StampedBatch) -> Bytes {
-                self.apply_batch(batch)
-            }
+    fn apply(&mut self, batch: &StampedBatch) -> Bytes {
+        self.apply_batch(batch)
+    }
 
-            fn snapshot(&self) -> Bytes {
-                self.encode_state()
-            }
+    fn snapshot(&self) -> Bytes {
+        self.encode_state()
+    }
 
-            fn restore(&mut self, snapshot: Bytes) -> Result<(), String> {
-                self.restore_state(snapshot)
-            }
+    fn restore(&mut self, snapshot: Bytes) -> Result<(), String> {
+        self.restore_state(snapshot)
+    }
 
-            fn reached(&mut self, pos: imprint_raft::journal::LogPos) {
-                self.note_reached(pos);
-            }
+    fn reached(&mut self, pos: LogPos) {
+        if self.gate.reach(pos) {
+            self.publish();
         }
-    };
+    }
 }
-pub(crate) use impl_machine;
-
-impl_machine!(ControllerMachine);

@@ -74,7 +74,6 @@ envelope! {
 }
 
 impl ControllerState {
-    #[doc(hidden)]
     pub fn rack(&self, node: NodeId) -> Option<&str> {
         self.sections
             .placement
@@ -83,7 +82,6 @@ impl ControllerState {
             .map(String::as_str)
     }
 
-    #[doc(hidden)]
     pub fn is_drained(&self, node: NodeId) -> bool {
         self.sections.placement.drained.contains(&node.0)
     }
@@ -96,7 +94,6 @@ impl ControllerState {
         placement.down.remove(&node.0);
     }
 
-    #[doc(hidden)]
     pub fn check_registered(&self, node: NodeId) -> Result<(), Failure> {
         if self.nodes.contains_key(&node) {
             return Ok(());

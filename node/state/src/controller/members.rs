@@ -187,7 +187,6 @@ impl Mutation for RecoverFrom {
 
 impl ControllerState {
     /// The peer address of every member, registered or not.
-    #[doc(hidden)]
     pub fn member_addresses(&self) -> BTreeMap<u64, String> {
         let added = self.sections.roster.added.iter();
         let mut members = btree::map(added.map(|(id, member)| (*id, member.peer_address.clone())));
@@ -199,7 +198,6 @@ impl ControllerState {
         members
     }
 
-    #[doc(hidden)]
     pub fn replica_count(&self, node: NodeId) -> usize {
         self.partitions()
             .filter(|(_, partition)| partition.replica_on(node.0).is_some())

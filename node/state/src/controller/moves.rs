@@ -148,7 +148,6 @@ impl ControllerState {
     }
 
     /// Refuses to take replicas from a partition whose topic is protected, or needs them for its `min.insync.replicas`.
-    #[doc(hidden)]
     pub fn check_size(
         &self,
         topic: &TopicRecord,
@@ -168,7 +167,6 @@ impl ControllerState {
     }
 
     /// [`Self::check_size`] for each target.
-    #[doc(hidden)]
     pub fn check_sizes(&self, targets: &Targets) -> Result<(), Failure> {
         for (topic, partition) in self.partitions() {
             if let Some(nodes) = targets.get(&partition.partition_id) {
@@ -280,7 +278,6 @@ impl ControllerState {
     }
 
     /// Whether a replica id was given out and is not the partition's. Ids are never reused, so that stays true.
-    #[doc(hidden)]
     pub fn was_moved_away(&self, partition: &PartitionRecord, replica_id: u64) -> bool {
         replica_id < self.next_replica_id
             && partition

@@ -135,7 +135,6 @@ pub fn nodes_of(partition: &PartitionRecord) -> Vec<u64> {
 
 impl ControllerState {
     /// The nodes that may receive replicas.
-    #[doc(hidden)]
     pub fn placeable_nodes(&self) -> Vec<u64> {
         self.staying_nodes().map(|node| node.0).collect()
     }

@@ -88,7 +88,6 @@ impl Producers {
     }
 
     /// The names that cannot be dropped for a new one yet.
-    #[doc(hidden)]
     pub fn names_in_use(&self, now_us: u64) -> usize {
         let names = self.names.values();
         names
@@ -96,7 +95,6 @@ impl Producers {
             .count()
     }
 
-    #[doc(hidden)]
     pub fn next_id(&self) -> u64 {
         self.next_id
     }

@@ -127,7 +127,6 @@ impl RestoreRecord {
 
 impl ControllerState {
     /// One sentence for each restore that is in progress.
-    #[doc(hidden)]
     pub fn unfinished_restores(&self) -> Vec<String> {
         let restore = &self.sections.restore;
         let topics = self.topics.values().filter_map(|topic| {
@@ -144,7 +143,6 @@ impl ControllerState {
     }
 
     /// A topic that is being filled: by the topic restore that gave it `topic_id`, or if that is 0, by the restore of this backup.
-    #[doc(hidden)]
     pub fn filling_topic(
         &self,
         (backup_id, topic_id): (&str, u64),

@@ -65,37 +65,31 @@ envelope! {
 }
 
 impl ControllerState {
-    #[doc(hidden)]
     pub fn is_leaving(&self, node: NodeId) -> bool {
         self.sections.roster.leaving.contains(&node.0)
     }
 
     /// Whether all `founders` have registered. They had before the first change of members.
-    #[doc(hidden)]
     pub fn is_founded(&self, founders: usize) -> bool {
         self.sections.roster.changed || self.nodes.len() >= founders
     }
 
     /// The registered nodes that are not leaving.
-    #[doc(hidden)]
     pub fn staying_nodes(&self) -> impl Iterator<Item = NodeId> {
         let nodes = self.nodes.keys().copied();
         nodes.filter(|node| !self.is_leaving(*node))
     }
 
-    #[doc(hidden)]
     pub fn move_of(&self, partition_id: u64) -> Option<&MoveRecord> {
         self.sections.moves.active.get(&partition_id)
     }
 
     /// The throttle to show: the lowest of Kafka's tools, until they clear it or a native call sets another.
-    #[doc(hidden)]
     pub fn move_throttle(&self) -> u64 {
         self.or_native_throttle(self.kafka_throttle().map(|rate| rate.max(1)))
     }
 
     /// The limit on all that `sender` reads from its disk for learners. [`Self::learner_throttles`] enforces a lower rate.
-    #[doc(hidden)]
     pub fn move_throttle_of(&self, sender: NodeId) -> u64 {
         let kafka = self.kafka_rate(sender, &LEADER_RATE);
         self.or_native_throttle(kafka.map(|rate| rate.max(MIN_THROTTLE)))
@@ -108,7 +102,6 @@ impl ControllerState {
     }
 
     /// The limits that Kafka's tools have set on what `sender` sends to the learners on each node.
-    #[doc(hidden)]
     pub fn learner_throttles(&self, sender: NodeId) -> BTreeMap<NodeId, u64> {
         let leader = self.kafka_rate(sender, &LEADER_RATE);
         btree::map(self.nodes.keys().filter_map(|node| {
@@ -118,7 +111,6 @@ impl ControllerState {
     }
 
     /// The partition's nodes once its move, if any, is complete.
-    #[doc(hidden)]
     pub fn target_nodes(&self, partition: &PartitionRecord) -> Vec<u64> {
         match self.move_of(partition.partition_id) {
             Some(moving) => moving.target.clone(),
@@ -127,7 +119,6 @@ impl ControllerState {
     }
 
     /// The partition's nodes before its move, if any.
-    #[doc(hidden)]
     pub fn origin_nodes(&self, partition: &PartitionRecord) -> Vec<u64> {
         let nodes = partition.replicas.iter().map(|replica| replica.node_id);
         nodes
@@ -136,7 +127,6 @@ impl ControllerState {
     }
 
     /// Whether a move in progress has added the partition's replica on `node`.
-    #[doc(hidden)]
     pub fn is_adding(&self, partition: &PartitionRecord, node: u64) -> bool {
         let both = self
             .move_of(partition.partition_id)

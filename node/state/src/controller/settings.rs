@@ -16,7 +16,7 @@ mod table;
 
 pub use bare::{check_units, spelled, with_units};
 pub(crate) use row::LocalLimit;
-pub use row::{Kind, Row};
+pub use row::{Kind, Range, Row};
 pub use table::*;
 pub use values::NONE;
 
@@ -25,7 +25,6 @@ use super::configs::{self, Definition};
 use super::setting_values as values;
 use super::versions::Versions;
 use crate::version::{KAFKA_CONFIGS, WIDE_TOPICS};
-use row::Range;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Bytes of a topic name: it becomes part of file and metric names.
@@ -49,42 +48,19 @@ pub enum Unit {
     Milliseconds,
 }
 
-/// A numeric setting that a topic may have.
-#[derive(Debug)]
-pub struct Setting {
-    pub name: &'static str,
-    pub unit: Unit,
-    pub min: u64,
-    pub max: u64,
-    /// `none` is a value, and stands for no limit.
-    pub may_be_none: bool,
-    /// For people; the value itself or where it comes from.
-    pub default: &'static str,
-    pub meaning: &'static str,
-}
-
-/// Every numeric setting, by name.
-pub const SETTINGS: &[Setting] = &row::numbers::<{ row::count_numbers(ROWS) }>();
-
-impl Setting {
-    /// The allowed range in words.
-    pub fn range(&self) -> String {
-        let mut range = Range::new(self.unit, self.min, self.max);
-        range.may_be_none = self.may_be_none;
-        Kind::Number(range).allowed()
+/// The range of the numeric setting of that name.
+pub fn range_of(name: &str) -> Option<Range> {
+    match ROWS.iter().find(|row| row.name == name)?.kind {
+        Kind::Number(range) => Some(range),
+        _ => None,
     }
-}
-
-/// The setting of that name.
-pub fn find(name: &str) -> Option<&'static Setting> {
-    SETTINGS.iter().find(|setting| setting.name == name)
 }
 
 /// A kept value for people: with its unit.
 pub fn show(name: &str, value: &str) -> String {
     let number = value.parse().ok();
-    match (find(name), number) {
-        (Some(setting), Some(number)) => values::show(setting.unit, number),
+    match (range_of(name), number) {
+        (Some(range), Some(number)) => values::show(range.unit, number),
         _ => value.to_string(),
     }
 }
@@ -276,7 +252,6 @@ impl Change {
 
     /// Turns `compaction` on if this adds `compact` to the policy and the feature is `available`, unless it names that setting.
     /// Makes an unset of `compaction` false: the setting also marks a topic that may have gaps.
-    #[doc(hidden)]
     pub fn follow_cleanup_policy(mut self, before: &Settings, available: bool) -> Self {
         let compacts = |settings| TopicSettings::of(settings).cleanup_policy.compacts();
         let value = if self.unset.iter().any(|name| name == COMPACTION.name) {
@@ -520,21 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn each_setting_is_explained() {
-        assert!(SETTINGS.is_sorted_by_key(|setting| setting.name));
-        assert!(
-            SETTINGS
-                .iter()
-                .all(|setting| setting.meaning.ends_with('.'))
-        );
-    }
-
-    #[test]
     fn rows_are_consistent() {
-        let numbers = ROWS
-            .iter()
-            .filter(|row| matches!(row.kind, Kind::Number(_)));
-        assert_eq!(numbers.count(), SETTINGS.len(), "numbers come first");
         for row in ROWS {
             assert!(row.meaning.ends_with('.'), "{}", row.name);
             for name in [row.name].into_iter().chain(row.kafka) {

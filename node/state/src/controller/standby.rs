@@ -127,11 +127,9 @@ impl Following {
     }
 
     /// An entry of [`Self::not_followed`].
-    #[doc(hidden)]
     pub const QUEUE_SETTINGS: &str = "queue settings";
 
     /// An entry of [`Self::not_followed`].
-    #[doc(hidden)]
     pub const USERS: &str = "users and rights";
 
     pub fn not_followed(&self) -> Vec<String> {
@@ -149,14 +147,12 @@ impl Following {
 
 impl ControllerState {
     /// Whether the link has mirrors, and all are promoted.
-    #[doc(hidden)]
     pub fn has_switched(&self, link: &str) -> bool {
         let mut mirrors = self.sections.mirrors.of_link(link).peekable();
         mirrors.peek().is_some() && mirrors.all(|(_, mirror)| mirror.is_promoted())
     }
 
     /// What a link could follow and does not. A link from Kafka can follow nothing, and one that has switched no longer does.
-    #[doc(hidden)]
     pub fn not_followed(&self, name: &str) -> Vec<String> {
         let mirrors = &self.sections.mirrors;
         let Some(link) = mirrors.links.get(name).filter(|_| !self.has_switched(name)) else {
@@ -170,7 +166,6 @@ impl ControllerState {
     }
 
     /// Whether a link has neither been told what to follow, nor got the default, as one from before logical version 9.
-    #[doc(hidden)]
     pub fn follows_nothing_unasked(&self, name: &str) -> bool {
         let (mirrors, records) = (&self.sections.mirrors, &self.sections.standby.links);
         let link = mirrors.links.get(name);
@@ -180,7 +175,6 @@ impl ControllerState {
     }
 
     /// Whether the record's link has switched or was deleted.
-    #[doc(hidden)]
     pub fn has_ended(&self, link_id: u64, following: &Following) -> bool {
         let link = self.sections.mirrors.links.get(&following.link);
         link.is_none_or(|link| link.first_producer_id != link_id)
@@ -188,20 +182,17 @@ impl ControllerState {
     }
 
     /// The link's record, while it follows something.
-    #[doc(hidden)]
     pub fn following(&self, link_id: u64) -> Option<&Following> {
         let following = self.sections.standby.links.get(&link_id);
         following.filter(|one| !one.spec.is_empty() && !self.has_ended(link_id, one))
     }
 
-    #[doc(hidden)]
     pub fn active_followings(&self) -> impl Iterator<Item = (u64, &Following)> {
         let ids = self.sections.standby.links.keys();
         ids.filter_map(|id| Some((*id, self.following(*id)?)))
     }
 
     /// The name of the link that follows schemas.
-    #[doc(hidden)]
     pub fn registry_link(&self) -> Option<&str> {
         let (_, following) = self.active_followings().find(|(_, one)| one.spec.schemas)?;
         Some(&following.link)

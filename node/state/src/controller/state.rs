@@ -35,7 +35,6 @@ pub struct ControllerState {
     pub volumes: Volumes,
     pub versions: Versions,
     pub producers: Producers,
-    #[doc(hidden)]
     pub sections: Sections,
     pub(super) next_topic_id: u64,
     pub(super) next_partition_id: u64,
@@ -281,7 +280,6 @@ impl ControllerState {
         self.next_topic_id > 1 + internal.count() as u64
     }
 
-    #[doc(hidden)]
     pub fn next_partition_id(&self) -> u64 {
         self.next_partition_id
     }
@@ -292,7 +290,6 @@ impl ControllerState {
     }
 
     /// Whether a later topic has the name of the one with this id.
-    #[doc(hidden)]
     pub fn was_recreated(&self, name: &str, topic_id: u64) -> bool {
         let now = self.topics.get(name);
         now.is_some_and(|now| now.topic_id > topic_id)
@@ -305,7 +302,6 @@ impl ControllerState {
     }
 
     /// [`Self::was_deleted`] for many groups, with one pass over the partitions.
-    #[doc(hidden)]
     pub fn deleted_groups(&self) -> impl Fn(GroupId) -> bool + Send + Sync + use<> {
         let given_out = FIRST_PARTITION_ID..self.next_partition_id;
         let live = btree::set(self.partitions().map(|(_, p)| p.partition_id));
@@ -319,7 +315,6 @@ impl ControllerState {
             .flat_map(|topic| topic.partitions.iter().map(move |p| (topic, p)))
     }
 
-    #[doc(hidden)]
     pub fn indexed_partitions(
         &self,
     ) -> impl Iterator<Item = (&TopicRecord, u32, &PartitionRecord)> {
@@ -329,7 +324,6 @@ impl ControllerState {
         })
     }
 
-    #[doc(hidden)]
     pub fn peer_address(&self, node: NodeId) -> Option<String> {
         Some(self.nodes.get(&node)?.peer_address.clone())
     }

@@ -53,7 +53,6 @@ impl Versions {
         Some(Answer::refused(Verdict::Stale, reason))
     }
 
-    #[doc(hidden)]
     pub fn switch(&mut self, switch: &SwitchFeature) -> Answer {
         let name = &switch.name;
         match feature(name) {

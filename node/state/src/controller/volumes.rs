@@ -51,7 +51,6 @@ impl Volumes {
         renewal.is_some_and(|renewal| renewal.storage_id.is_none())
     }
 
-    #[doc(hidden)]
     pub fn retire(&mut self, node: NodeId, storage_id: [u8; 16], lost_below: u64) {
         self.retired.insert(storage_id);
         let awaited = Renewal {
@@ -63,7 +62,6 @@ impl Volumes {
     }
 
     /// A node has registered with a volume that it may have.
-    #[doc(hidden)]
     pub fn found(&mut self, node: NodeId, storage_id: [u8; 16]) {
         if let Some(renewal) = self.renewals.get_mut(&node)
             && renewal.storage_id.is_none()

@@ -106,14 +106,12 @@ impl Floors {
     }
 
     /// Below this, consumer groups stop too. It is above the point at which their writes would block.
-    #[doc(hidden)]
     pub fn last_bytes(&self) -> u64 {
         (self.hard_bytes / 4).max(LEFT_BYTES + MIB)
     }
 
     /// How much data may be written before the next measurement: half of the way to the next floor. A fast writer would
     /// otherwise pass them all between two measurements.
-    #[doc(hidden)]
     pub fn measure_after(&self, free_bytes: u64) -> u64 {
         let floors = [self.soft_bytes, self.hard_bytes, self.last_bytes()];
         let above = floors
@@ -172,7 +170,6 @@ pub struct NodeRoom {
 
 impl NodeRoom {
     /// The bytes that can be written before the disk is low; `None` if the node has reported nothing.
-    #[doc(hidden)]
     pub fn spare_bytes(&self) -> Option<u64> {
         (self.total_bytes > 0).then(|| self.free_bytes.saturating_sub(self.soft_bytes))
     }
@@ -239,13 +236,11 @@ impl RoomBoard {
     }
 
     /// Has the pings carry clock readings too.
-    #[doc(hidden)]
     pub fn with_clock(mut self, clock: Arc<ClusterClock>) -> Self {
         self.clock = Some(clock);
         self
     }
 
-    #[doc(hidden)]
     pub fn clock(&self) -> Option<&Arc<ClusterClock>> {
         self.clock.as_ref()
     }
@@ -265,24 +260,20 @@ impl RoomBoard {
         self.waiting.load(Ordering::Relaxed)
     }
 
-    #[doc(hidden)]
     pub fn set_waiting(&self, waiting: usize) {
         self.waiting.store(waiting as u64, Ordering::Relaxed);
     }
 
     /// Whether a write to this node's replica of the controller waited for space at the last look.
-    #[doc(hidden)]
     pub fn controller_waits(&self) -> bool {
         self.controller_waits.load(Ordering::Relaxed)
     }
 
-    #[doc(hidden)]
     pub fn set_controller_waits(&self, waits: bool) {
         self.controller_waits.store(waits, Ordering::Relaxed);
     }
 
     /// The other nodes that have less than enough space.
-    #[doc(hidden)]
     pub fn short_peers(&self) -> BTreeSet<NodeId> {
         let peers = self.peers.lock();
         let short = peers
@@ -292,7 +283,6 @@ impl RoomBoard {
     }
 
     /// Adds the full disks among `nodes` to a failure that they may have caused.
-    #[doc(hidden)]
     pub fn explain(&self, own: NodeId, nodes: &[NodeId], mut failure: Failure) -> Failure {
         if matches!(
             failure.reason,
@@ -314,7 +304,6 @@ impl RoomBoard {
     }
 
     /// Why the disk of `node` is full although bytes are free, where `own_id` is this node.
-    #[doc(hidden)]
     pub fn shortage(&self, own_id: NodeId, node: NodeId) -> Option<Shortage> {
         match node == own_id {
             true => *self.own_shortage.lock(),
@@ -322,13 +311,11 @@ impl RoomBoard {
         }
     }
 
-    #[doc(hidden)]
     pub fn set_shortage(&self, shortage: Option<Shortage>) {
         *self.own_shortage.lock() = shortage;
     }
 
     /// A disk's shortage, or else its free bytes.
-    #[doc(hidden)]
     pub fn space_text(&self, own_id: NodeId, node: NodeId) -> String {
         match self.shortage(own_id, node) {
             Some(shortage) => shortage.cause().to_owned(),
@@ -337,7 +324,6 @@ impl RoomBoard {
     }
 
     /// As [`RoomBoard::space_text`] for a disk that is short, with what it takes to end that.
-    #[doc(hidden)]
     pub fn shortfall_text(&self, own_id: NodeId, node: NodeId) -> String {
         let (space, room) = (self.space_text(own_id, node), self.of(own_id, node));
         if self.shortage(own_id, node).is_some() {
@@ -367,17 +353,14 @@ impl RoomBoard {
     }
 
     /// For tests of request handling.
-    #[doc(hidden)]
     pub fn set_own(&self, room: NodeRoom) {
         *self.own.lock() = room;
     }
 
-    #[doc(hidden)]
     pub fn set_level(&self, level: SpaceLevel) {
         self.own.lock().level = level;
     }
 
-    #[doc(hidden)]
     pub fn set_slow(&self, slow: bool) {
         self.own.lock().slow = slow;
     }

@@ -1,6 +1,6 @@
 //! The typed view of a [`Failure`].
 //!
-//! The released struct and its record between nodes hold subreasons, resource kinds and field names as text. Only this module and
+//! The struct and its record between nodes hold subreasons, resource kinds and field names as text. Only this module and
 //! `subreason` read that text.
 
 use super::{Failure, Reason, Subreason};
@@ -44,14 +44,12 @@ pub enum Argument {
 }
 
 impl Failure {
-    #[doc(hidden)]
     pub fn cause(&self) -> Cause {
         self.subreason()
             .map_or(Cause::Reason(self.reason), Cause::Subreason)
     }
 
     /// The kind of named resource that the user lacks a right on. `None` for the cluster.
-    #[doc(hidden)]
     pub fn denied_resource(&self) -> Option<AclResource> {
         use AclResource::{Group, Topic, TransactionalId};
         let (_, name) = self.facts.iter().find(|(fact, _)| fact == RESOURCE_FACT)?;
@@ -60,7 +58,6 @@ impl Failure {
     }
 
     /// Field names are released: gRPC clients see them in `BadRequest`.
-    #[doc(hidden)]
     pub fn invalid_argument(&self) -> Option<Argument> {
         let (path, _) = self.field.as_deref()?;
         Some(match path.split('.').next()? {

@@ -61,19 +61,16 @@ impl Failure {
         failure
     }
 
-    #[doc(hidden)]
     pub fn invalid(field: &str, problem: impl Into<String>) -> Self {
         Self::field(Reason::InvalidArgument, field, problem)
     }
 
     /// As [`Self::invalid`], for a message that clients match as a whole: the field's name is not put before it.
-    #[doc(hidden)]
     pub fn invalid_verbatim(field: &str, message: impl Into<String>) -> Self {
         let message: String = message.into();
         Self::invalid(field, message.clone()).with_message(message)
     }
 
-    #[doc(hidden)]
     pub fn with_message(mut self, message: String) -> Self {
         self.message = message;
         self

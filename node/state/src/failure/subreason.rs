@@ -1,4 +1,4 @@
-//! Reasons that refine a [`Reason`], which is a public exhaustive enum and cannot gain variants.
+//! Reasons that refine a [`Reason`]. A client or node that does not know one still acts on the reason.
 //!
 //! Clients see only the subreason's name and code. Inside the cluster it travels as a fact of a [`Failure`], whose base reason
 //! decides about retries and is what an older node reports.
@@ -13,7 +13,6 @@ macro_rules! subreasons {
     ($($(#[doc = $doc:literal])* $variant:ident = $name:literal, $code:ident, $base:ident;)*) => {
         /// Why a call failed, more precisely than its [`Reason`].
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        #[non_exhaustive]
         pub enum Subreason { $($(#[doc = $doc])* $variant,)* }
 
         impl Subreason {

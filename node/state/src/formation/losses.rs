@@ -135,7 +135,6 @@ impl Formation {
     }
 
     /// The running members that refuse this node as an older copy.
-    #[doc(hidden)]
     pub fn newer_members(&self) -> Vec<NodeId> {
         let mut newer = self.losses.newer.lock().clone();
         newer.retain(|node| !self.parts.peers.is_alive(*node));
@@ -155,7 +154,6 @@ impl Formation {
     }
 
     /// Keeps the finding current, and logs each new one, forever. `voters` gives the controller's.
-    #[doc(hidden)]
     pub async fn follow_losses(&self, voters: impl Fn() -> Vec<NodeId>) -> Infallible {
         loop {
             timers::pause(ASSESS_INTERVAL).await;

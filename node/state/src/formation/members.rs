@@ -23,7 +23,6 @@ const NO_VOLUME: [u8; 16] = [0; 16];
 
 impl FormationRecord {
     /// The members without those that were added and have not started yet.
-    #[doc(hidden)]
     pub fn joined(&self) -> impl Iterator<Item = &FoundingMember> {
         self.members
             .iter()
@@ -59,7 +58,6 @@ impl FormationRecord {
 }
 
 impl Formation {
-    #[doc(hidden)]
     pub fn watch_record(&self) -> watch::Receiver<Option<FormationRecord>> {
         self.record.subscribe()
     }
@@ -80,7 +78,6 @@ impl Formation {
     }
 
     /// As [`Formation::follow`], for members as well as volumes.
-    #[doc(hidden)]
     pub async fn follow_state(&self, state: &ControllerState) -> Result<(), FormationError> {
         match self.record() {
             Some(record) => self.adopt(record.with_members(state)).await,

@@ -13,7 +13,6 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Formation {
     /// Probes the other known addresses of unreachable members, forever.
-    #[doc(hidden)]
     pub async fn follow_moves(&self, registered: impl Fn(NodeId) -> Option<String>) -> Infallible {
         let peers = &self.parts.peers;
         loop {

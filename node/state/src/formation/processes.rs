@@ -126,7 +126,6 @@ fn judge(known: Seen, hello: &Hello, answers: bool) -> Result<(), Refusal> {
 
 impl Formation {
     /// Keeps the peers' starts in the state log, beginning with those that only the meta store has. Called before any handshake.
-    #[doc(hidden)]
     pub fn keep_starts_in(&self, state: Arc<StateLog>) {
         let state = self.processes.state.get_or_init(|| state);
         for member in self.record().iter().flat_map(|record| &record.members) {

@@ -2,8 +2,8 @@
 
 use super::{FormationError, FormationParts, cluster_id::have_one_origin};
 use imprint_proto::envelope;
+use imprint_raft::datadir::quarantine::Quarantine;
 use imprint_raft::disk::{Disk, read_if_file};
-use imprint_raft::quarantine::Quarantine;
 use std::path::{Path, PathBuf};
 
 imprint_proto::envelope! {

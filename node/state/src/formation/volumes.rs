@@ -41,7 +41,6 @@ pub enum Access {
 }
 
 impl FormationRecord {
-    #[doc(hidden)]
     pub fn member(&self, node: u64) -> Option<&FoundingMember> {
         self.members.iter().find(|member| member.node_id == node)
     }
@@ -118,7 +117,6 @@ impl Formation {
     }
 
     /// The recorded volumes, for relayed calls. Those pass no hello of their destination.
-    #[doc(hidden)]
     pub fn volume_source(&self) -> VolumeSource {
         let records = self.record.subscribe();
         Arc::new(move |node| {

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! caller ─▶ service ─▶ route ─┬─▶ local handler
-//!                             └─▶ ForwardRequest ─ peer ─▶ the same handler there
+//!                             └─▶ Forwarded ─ peer ─▶ the same handler there
 //! ```
 //!
 //! The envelope carries the operation, its body (a protobuf message of the public API or an envelope of [`ops`]), the
-//! caller's listener name, the remaining time and the remaining hops. After [`MAX_HOPS`], a node that cannot serve
+//! caller's listener name, the remaining time and the remaining hops. After [`crate::request::MAX_HOPS`], a node that cannot serve
 //! returns `NOT_LEADER` with a leader hint.
 //!
 //! [`crate::failure::Failure`] decides whether a failed request may be retried: one that was never sent may; one
@@ -16,5 +16,4 @@ pub mod calls;
 pub mod ops;
 pub mod wire;
 
-pub use crate::request::{CallContext, MAX_HOPS};
-pub use wire::{ForwardReply, ForwardRequest, WireError, encode_request};
+pub use wire::{ForwardReply, Forwarded, WireError};

@@ -1,6 +1,5 @@
 //! The messages of forwarded operations.
 
-pub use super::calls::released::Op;
 use bytes::Bytes;
 use imprint_proto::envelope;
 

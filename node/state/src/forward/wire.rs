@@ -3,12 +3,11 @@
 //! The body stays a part of its own, after the envelope, so that a batch is not copied into it:
 //! a request or reply is `u32 head length | head envelope | body`.
 
-use super::{calls::Op, ops};
+use super::calls::Op;
 use crate::{
     access::Principal,
     failure::{Failure, Reason},
-    request,
-    request::context::{CallContext, Identity},
+    request::{CallContext, Identity, MAX_HOPS},
 };
 use bytes::{Buf, Bytes};
 use imprint_proto::{envelope, ids::NodeId};
@@ -72,16 +71,7 @@ pub enum WireError {
     Head(#[from] imprint_proto::envelope::EnvelopeError),
 }
 
-/// A call for another node.
-#[derive(Debug, Clone)]
-pub struct ForwardRequest {
-    /// `None`: an operation that this version doesn't know.
-    pub op: Option<ops::Op>,
-    pub context: request::CallContext,
-    pub body: Bytes,
-}
-
-/// A call from another node. Unlike [`ForwardRequest`], it has any operation and the caller's identity.
+/// A call from another node.
 pub struct Forwarded {
     /// `None`: an operation that this version doesn't know.
     pub op: Option<Op>,
@@ -106,11 +96,7 @@ fn split(mut bytes: Bytes) -> Result<(Bytes, Bytes), WireError> {
     Ok((head, bytes))
 }
 
-/// Parts of a request; one hop fewer than `context` had.
-pub fn encode_request(op: ops::Op, context: &request::CallContext, body: Bytes) -> Vec<Bytes> {
-    encode(op.to_private(), &context.to_private(), body)
-}
-
+/// The parts of a request, with one hop fewer than `context` has.
 pub fn encode(op: Op, context: &CallContext, body: Bytes) -> Vec<Bytes> {
     let client = context.principal().filter(|client| client.login.is_some());
     let who = client.map(Principal::requester);
@@ -127,15 +113,6 @@ pub fn encode(op: Op, context: &CallContext, body: Bytes) -> Vec<Bytes> {
         }),
     };
     join(envelope::encode(&head), body)
-}
-
-impl ForwardRequest {
-    pub fn decode(bytes: Bytes) -> Result<Self, WireError> {
-        let Forwarded { op, context, body } = Forwarded::decode(bytes)?;
-        let op = op.and_then(|op| ops::Op::from_number(op.number()));
-        let context = request::CallContext::from_private(context);
-        Ok(Self { op, context, body })
-    }
 }
 
 impl Forwarded {
@@ -156,7 +133,7 @@ impl Forwarded {
                 listener: head.listener.into(),
                 deadline: Instant::now() + timeout,
                 patience: None,
-                hops_left: head.hops_left.min(super::MAX_HOPS),
+                hops_left: head.hops_left.min(MAX_HOPS),
                 stream_reads: None,
                 connection: None,
             },
@@ -237,13 +214,14 @@ mod tests {
 
     #[test]
     fn a_request_loses_one_hop() {
-        let context = request::CallContext::new("host", Duration::from_secs(3));
+        let mut context = CallContext::node(Duration::from_secs(3));
+        context.listener = "host".into();
         let body = Bytes::from_static(b"body");
-        let bytes = whole(encode_request(ops::Op::Send, &context, body.clone()));
-        let read = ForwardRequest::decode(bytes).expect("request");
-        assert_eq!((read.op, read.body), (Some(ops::Op::Send), body));
+        let bytes = whole(encode(Op::Send, &context, body.clone()));
+        let read = Forwarded::decode(bytes).expect("request");
+        assert_eq!((read.op, read.body), (Some(Op::Send), body));
         assert_eq!(read.context.listener.as_ref(), "host");
-        assert_eq!(read.context.hops_left, super::super::MAX_HOPS - 1);
+        assert_eq!(read.context.hops_left, MAX_HOPS - 1);
         assert!(read.context.left() <= Duration::from_secs(3));
     }
 
@@ -252,11 +230,8 @@ mod tests {
         let mut context = CallContext::node(Duration::from_secs(3));
         context.identity = Identity::Client(Principal::forwarded("app", None, None));
         let bytes = whole(encode(Op::Send, &context, Bytes::new()));
-        let read = Forwarded::decode(bytes.clone()).expect("request").context;
+        let read = Forwarded::decode(bytes).expect("request").context;
         assert_eq!(read.principal().and_then(Principal::user), Some("app"));
-        // The public type has no place for the user, and must not turn the request into the node's.
-        let public = ForwardRequest::decode(bytes).expect("request").context;
-        assert!(matches!(public.to_private().identity, Identity::Client(_)));
     }
 
     #[test]

@@ -14,7 +14,6 @@ pub mod traffic;
 
 pub use rpc::RpcCollector;
 
-use crate::forward::ops::Op;
 use latency::Latency;
 use parking_lot::RwLock;
 use prometheus_client::{
@@ -114,16 +113,12 @@ impl Registrar {
 pub struct Metrics {
     registry: RwLock<Registry>,
     appends: Counter,
-    #[doc(hidden)]
     pub append_bytes: Counter,
-    #[doc(hidden)]
     pub append_messages: Counter,
     repeated_batches: Counter,
     refused_producers: Family<Refusal, Counter>,
     polls: Counter,
-    #[doc(hidden)]
     pub poll_bytes: Counter,
-    #[doc(hidden)]
     pub filler_bytes: Counter,
     latencies: Latencies,
     forwarded: Family<Operation, Counter>,
@@ -135,15 +130,11 @@ pub struct Metrics {
     streams: Family<Stream, Gauge>,
     slow_readers: Counter,
     connections: Gauge,
-    #[doc(hidden)]
     pub commits: Latency,
-    #[doc(hidden)]
     pub syncs: Latency,
-    #[doc(hidden)]
     pub runtime_delay: Latency,
     slow_disk: Counter,
     errors: Family<Refusal, Counter>,
-    #[doc(hidden)]
     pub traffic: traffic::Traffic,
 }
 
@@ -247,18 +238,12 @@ impl Metrics {
         self.poll_bytes.inc_by(bytes);
     }
 
-    pub fn forwarded(&self, op: Op) {
-        self.forwarded_as(op.label());
-    }
-
-    #[doc(hidden)]
-    pub fn forwarded_as(&self, operation: &'static str) {
+    pub fn forwarded(&self, operation: &'static str) {
         let operation = Operation { operation };
         self.forwarded.get_or_create(&operation).inc();
     }
 
     /// A client is told of a failure.
-    #[doc(hidden)]
     pub fn error(&self, reason: &'static str) {
         self.errors.get_or_create(&Refusal { reason }).inc();
     }
@@ -298,18 +283,15 @@ impl Metrics {
         self.slow_readers.inc();
     }
 
-    #[doc(hidden)]
     pub fn open_connections(&self) -> usize {
         self.connections.get().try_into().unwrap_or(0)
     }
 
-    #[doc(hidden)]
     pub fn open_streams(&self, kind: StreamKind) -> usize {
         let open = self.streams.get(&kind.label()).map(|gauge| gauge.get());
         open.unwrap_or(0).try_into().unwrap_or(0)
     }
 
-    #[doc(hidden)]
     pub fn open_calls(&self) -> usize {
         self.calls_in_flight.get().try_into().unwrap_or(0)
     }
@@ -336,7 +318,6 @@ impl Metrics {
         self.latency_of(method, code).observe(took.as_secs_f64());
     }
 
-    #[doc(hidden)]
     pub fn latency_of(&self, method: &str, code: &str) -> Histogram {
         let call = Call {
             method: method.to_string(),
@@ -371,7 +352,7 @@ mod tests {
         let metrics = Metrics::new("1.2.3");
         metrics.appended(300, 2);
         metrics.polled(300);
-        metrics.forwarded(Op::Send);
+        metrics.forwarded("send");
         metrics.answered(
             "/imprint.v1.LogService/Send",
             "OK",

@@ -13,7 +13,7 @@ use crate::{
     turns::{BACKGROUND, TURN_BYTES, Turns, Work},
 };
 use imprint_proto::{
-    batch::{FrameView, StampedBatch, batches_in},
+    batch::{FrameView, StampedBatch},
     envelope,
     ids::{GroupId, NodeId},
     pacing::transfer_time,
@@ -351,9 +351,7 @@ impl Counts {
 
 async fn read(replica: &dyn Replica, from: u64, end: u64) -> Option<Vec<StampedBatch>> {
     let read = timeout(READ_TIMEOUT, replica.read(from, end, TURN_BYTES)).await;
-    batches_in(&read.ok()?.ok()?.pieces)
-        .ok()
-        .filter(|batches| !batches.is_empty())
+    Some(read.ok()?.ok()?.batches).filter(|batches| !batches.is_empty())
 }
 
 #[cfg(test)]

@@ -10,7 +10,6 @@
 //!
 //! What these rules spare is the topic's *excess*. It may go when disks run low: see [`RetentionState::excess_end`].
 
-#[doc(hidden)]
 pub use super::kafka_bytes::{KafkaCount, KafkaCountQuery, KafkaCountRecord, KafkaCounts};
 
 use super::kafka_bytes::CountedLog;
@@ -122,7 +121,6 @@ impl SourceRules {
 
 impl RetentionState {
     /// Reads what [`RetentionState::look_as_source`] has to count. Returns false if that is not done by `until`.
-    #[doc(hidden)]
     pub async fn count(
         &self,
         group: GroupId,
@@ -145,13 +143,11 @@ impl RetentionState {
     }
 
     /// Partitions with a replica on these nodes are counted at full speed.
-    #[doc(hidden)]
     pub fn set_short_nodes(&self, nodes: BTreeSet<NodeId>) {
         *self.kafka_bytes.short_nodes.lock() = nodes;
     }
 
     /// On a follower, gets the counts that it lacks from `ask_leader`, and stores them.
-    #[doc(hidden)]
     pub async fn follow_counts<Answer: Future<Output = Option<KafkaCounts>>>(
         &self,
         group: GroupId,
@@ -169,13 +165,11 @@ impl RetentionState {
     }
 
     /// The leader's side of [`RetentionState::follow_counts`]. Uses only memory.
-    #[doc(hidden)]
     pub fn kafka_counts(&self, query: &KafkaCountQuery) -> KafkaCounts {
         self.kafka_bytes.answer(query)
     }
 
     /// As [`RetentionState::look`], but spares what the source would keep.
-    #[doc(hidden)]
     pub async fn look_as_source(
         &self,
         group: GroupId,
@@ -207,7 +201,6 @@ impl RetentionState {
     }
 
     /// The records below this offset exceed the topic's limits, if nothing is spared for the source's sake. Needs no bucket.
-    #[doc(hidden)]
     pub async fn excess_end(
         &self,
         group: GroupId,
@@ -237,7 +230,6 @@ impl RetentionState {
     }
 
     /// A segment's size as the topic's limit measures it, as far as it is counted.
-    #[doc(hidden)]
     pub fn size_of(
         &self,
         group: GroupId,
@@ -318,7 +310,6 @@ async fn newest_record_us(replica: &dyn Replica, mut offsets: Range<u64>) -> Opt
 
 impl Decision {
     /// Keeps the offsets from `limit` on, for the sake of a mirror's source.
-    #[doc(hidden)]
     pub fn spare_from(&mut self, limit: u64, replica: &dyn Replica) {
         if self.trim_upto <= Some(limit) {
             return;

@@ -55,7 +55,6 @@ impl Tail {
 pub struct RetentionState {
     clock: Arc<Mutex<SteadyClock>>,
     /// Each partition's tail at its last check. One entry for each partition led here at some time.
-    #[doc(hidden)]
     pub active: Mutex<HashMap<GroupId, Tail>>,
     /// The leader epoch, and the end offset and last stamp of each partition's newest expired segment. A mirror may keep many of those,
     /// and each check would read them all. In another epoch, these offsets may hold other batches.
@@ -87,7 +86,6 @@ impl RetentionState {
         self.kafka_bytes.forget(group);
     }
 
-    #[doc(hidden)]
     pub fn retain(&self, keep: impl Fn(GroupId) -> bool) {
         self.active.lock().retain(|group, _| keep(*group));
         self.expired.lock().retain(|group, _| keep(*group));

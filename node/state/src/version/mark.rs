@@ -1,8 +1,8 @@
 //! The data directory's version marker: checked at startup before anything is written, and raised during an upgrade.
 
 use super::{EARLIEST, VersionBoard};
+use imprint_raft::datadir::version_mark::{self, FILE_NAME, Mark};
 use imprint_raft::disk::{Io, offloaded};
-use imprint_raft::version_mark::{self, FILE_NAME, Mark};
 use std::path::{Path, PathBuf};
 
 /// Why a node can't run in a directory.

@@ -27,7 +27,7 @@
 pub mod mark;
 
 use imprint_proto::ids::NodeId;
-use imprint_raft::version_mark::Mark;
+use imprint_raft::datadir::version_mark::Mark;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -40,7 +40,7 @@ pub const EARLIEST: u32 = 1;
 pub const LATEST: u32 = newest(FEATURES);
 
 /// The version of clusters that never said one.
-pub const FIRST: u32 = imprint_raft::version_mark::FIRST;
+pub const FIRST: u32 = imprint_raft::datadir::version_mark::FIRST;
 
 /// Something that not every binary knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -583,7 +583,6 @@ pub struct VersionBoard {
     /// One write of the mark at a time.
     pub(crate) noting: tokio::sync::Mutex<()>,
     /// This node has noted a version, or another reports a change.
-    #[doc(hidden)]
     pub news: Notify,
 }
 
@@ -625,7 +624,6 @@ impl VersionBoard {
         self.wanted.load(Ordering::Acquire)
     }
 
-    #[doc(hidden)]
     pub fn want(&self, version: u32) {
         self.wanted.store(version, Ordering::Release);
     }
@@ -640,20 +638,17 @@ impl VersionBoard {
     }
 
     /// Nothing waits for that node until it is heard again. Only for registered nodes, so it is bounded by them.
-    #[doc(hidden)]
     pub fn give_up(&self, node: NodeId) {
         if self.given_up.lock().insert(node) {
             self.news.notify_one();
         }
     }
 
-    #[doc(hidden)]
     pub fn is_given_up(&self, node: NodeId) -> bool {
         self.given_up.lock().contains(&node)
     }
 
     /// What a node wanted noted when it last said so.
-    #[doc(hidden)]
     pub fn wanted_by(&self, own_id: NodeId, node: NodeId) -> u32 {
         match node == own_id {
             true => self.wanted(),

@@ -17,7 +17,7 @@ async fn call(secured: &Secured, path: &str, user: &User) -> (u16, String) {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_console_route_follows_its_rule() {
     let mut secured = Secured::start_with(1, &[("console.actions", "true")]).await;
-    let paths = imprint_node::listener::http::paths().into_iter();
+    let paths = imprint_node_server::listener::http::paths().into_iter();
     for path in paths.filter(|path| path.starts_with("/console/")) {
         let anonymous = request(&secured.broker, path, OWN_HEADERS).await.0;
         let needs: &[Need] = match path.strip_prefix("/console/api/") {

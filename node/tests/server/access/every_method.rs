@@ -132,7 +132,7 @@ async fn every_http_route_follows_its_rule() {
     let without = secured.users_short_of(&needs).await.remove(0).1;
     let with = secured.user_with(&needs).await;
     let address = secured.broker.cluster.nodes[0].addresses().http.to_string();
-    for path in imprint_node::listener::http::paths() {
+    for path in imprint_node_server::listener::http::paths() {
         let expected = match path {
             "/livez" | "/readyz" => [200; 3],
             "/" | "/metrics" => [401, 403, 200],

@@ -1,7 +1,7 @@
 //! The warnings about a listener that other hosts can use without credentials.
 
 use crate::kafka::Broker;
-use imprint_node::listener::grpc::{ServerParts, serve};
+use imprint_node_server::listener::grpc::{ServerParts, serve};
 use imprint_raft::seams::{BoxStream, Listener};
 use std::{io, net::SocketAddr, sync::Arc};
 use tokio::sync::Semaphore;

@@ -2,7 +2,7 @@
 
 use super::{Broker, Wire};
 use imprint_client::{BatchBuilder, BatchLimits, Message, SendOptions};
-use imprint_node::retention::Retention;
+use imprint_node_state::retention::Retention;
 use kafka_protocol::{
     ResponseError::*,
     messages::{

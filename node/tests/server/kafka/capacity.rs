@@ -2,7 +2,7 @@
 
 use super::*;
 use imprint_corpus::eventually;
-use imprint_node::{failure::Failure, forward::CallContext};
+use imprint_node_state::{failure::Failure, request::CallContext};
 use kafka_protocol::{
     ResponseError::*,
     messages::{
@@ -296,7 +296,7 @@ async fn a_full_groups_partition_refuses_only_new_groups_and_says_so() {
     )
     .await;
 
-    let partition_of = |name: &str| imprint_node::consumer_groups::partition_of(name, 8);
+    let partition_of = |name: &str| imprint_node_state::consumer_groups::partition_of(name, 8);
     let names = (0..).map(|number| format!("throwaway-{number}"));
     let mut names = names.filter(|name| partition_of(name) == partition_of(older));
     let mut accepted = Vec::new();
@@ -366,9 +366,9 @@ async fn join_native(broker: &Broker, number: u32, topics: &[String]) -> Result<
         session_timeout_ms: 300_000,
         ..Default::default()
     };
-    let context = CallContext::new("default", PATIENCE);
+    let context = CallContext::node(PATIENCE);
     let core = broker.cluster.nodes[0].core();
-    core.join_group(request, &context).await.map(drop)
+    core.call(request, &context).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -382,7 +382,7 @@ async fn groups_max_members_bounds_native_and_kafka_groups() {
     join_native(&broker, 0, &topics).await.unwrap();
 
     // In the same partition of `@groups`, which has the limit by now.
-    let partition_of = |name: &str| imprint_node::consumer_groups::partition_of(name, 8);
+    let partition_of = |name: &str| imprint_node_state::consumer_groups::partition_of(name, 8);
     let mut names = (0..).map(|number| format!("kafka-{number}"));
     let name = names.find(|name| partition_of(name) == partition_of("native"));
     let name = name.unwrap();

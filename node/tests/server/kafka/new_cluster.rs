@@ -2,12 +2,11 @@
 
 use super::{Broker, batch, record};
 use imprint_corpus::eventually;
-use imprint_node::{
+use imprint_node_server::{
     dev,
     node::{Node, RunningNode},
-    request::CallContext,
-    version::LATEST,
 };
+use imprint_node_state::{request::CallContext, version::LATEST};
 use imprint_proto::v1;
 use imprint_raft::seams::SystemClock;
 use kafka_protocol::messages::ApiVersionsRequest;
@@ -76,7 +75,7 @@ async fn one_node_takes_its_first_write_without_a_pause_between_versions() {
     eventually!("a first write within half a second", {
         let dir = TempDir::new().unwrap();
         let node = start_alone(&dir).await;
-        let (core, context) = (node.core(), CallContext::new("default", super::PATIENCE));
+        let (core, context) = (node.core(), CallContext::node(super::PATIENCE));
         while core.controller().nodes.is_empty() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -86,7 +85,7 @@ async fn one_node_takes_its_first_write_without_a_pause_between_versions() {
             partitions: 1,
             ..Default::default()
         };
-        core.create_topic(topic, &context).await.unwrap();
+        core.call(topic, &context).await.unwrap();
         assert_eq!(version_of(&node), LATEST);
         let messages = vec![v1::TextMessage {
             text: "x".into(),
@@ -97,7 +96,7 @@ async fn one_node_takes_its_first_write_without_a_pause_between_versions() {
             messages,
             ..Default::default()
         };
-        core.send_text(write, &context).await.unwrap();
+        core.call(write, &context).await.unwrap();
         let took = registered.elapsed();
         node.shutdown().await;
         eventually::check(took, |took| *took < Duration::from_millis(500))

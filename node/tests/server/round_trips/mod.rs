@@ -5,7 +5,7 @@ mod world;
 use crate::kafka::{batch, fetch_request, produce_request, record, records_in, topic_name};
 use futures_util::future::join_all;
 use imprint_client::{Client, NewMessage, NewTopic};
-use imprint_node::node::RunningNode;
+use imprint_node_server::node::RunningNode;
 use imprint_raft::disk::SimDisk;
 use kafka_protocol::{
     messages::{

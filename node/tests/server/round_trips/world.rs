@@ -4,11 +4,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use imprint_client::{Client, ClientOptions, Dial};
-use imprint_node::{
-    config::Settings,
+use imprint_node_server::{
     dev,
     node::{Node, RunningNode, Seams},
 };
+use imprint_node_state::config::{NodeConfig, Settings};
 use imprint_raft::{
     disk::{Io, Offload, SimDisk},
     meta::MemMeta,
@@ -59,7 +59,14 @@ impl World {
                 entropy: Arc::new(SystemEntropy),
                 open_meta: |_| Ok(Arc::new(MemMeta::default())),
             };
-            let node = Node::start_with(config.clone(), settings, seams).await;
+            let node = Node::start(
+                NodeConfig {
+                    settings,
+                    ..config.clone()
+                },
+                seams,
+            )
+            .await;
             nodes.push(node.unwrap());
         }
         join_all(nodes.iter().map(crate::nodes::wait_ready)).await;

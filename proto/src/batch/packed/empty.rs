@@ -31,7 +31,6 @@ pub fn empty_batches(
 
 /// A batch without records, with the partition, base offset and timestamps of `like`. It has that header's length too, unless an
 /// empty batch needs more. The padding ends the envelope of the packed header, where every reader skips it.
-#[doc(hidden)]
 pub fn empty_batch_like(like: &BatchHeader, span: u32) -> StampedBatch {
     assert!((1..=MAX_SPAN).contains(&span));
     let mut record = Vec::from(envelope::encode(&PackedRecord::empty(span)));

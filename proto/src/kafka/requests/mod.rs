@@ -86,7 +86,6 @@ pub fn check(request: &[u8]) -> Result<Checked, RequestError> {
 }
 
 /// A request of every supported API and version, with two elements in each array: seeds for tests and fuzzers.
-#[doc(hidden)]
 pub fn specimens() -> Vec<Vec<u8>> {
     let mut all = Vec::new();
     for api in apis() {

@@ -271,7 +271,6 @@ impl Groups {
     }
 
     /// For operators, if one of the replica's disk calls hangs. The replica need not be open.
-    #[doc(hidden)]
     pub fn hanging_call(&self, group: u64) -> Option<String> {
         let mut calls = self.io.hanging_calls().into_iter();
         let own = calls.find(|call| call.path.starts_with(self.group_dir(group)));

@@ -121,7 +121,6 @@ impl Groups {
     }
 
     /// Replaces the configured number for the replicas that open from now on, so that a short simulation takes snapshots.
-    #[doc(hidden)]
     pub fn set_snapshot_after_entries(&self, entries: u64) {
         *self.snapshot_after_entries.write() = Some(entries);
     }

@@ -12,7 +12,7 @@
 //! | `rebuild` | derives an index or a compressed file that no other replica has |
 //! | `give_up` | replaces a file that every replica has lost with an empty one |
 //! | `proposer` | the few operations of Raft that `History` may use |
-//! | `released` | the public methods of `Group`, which delegate to `History` |
+//! | `group` | gives a Raft group its `History` |
 //! | `rpc` | the two requests between replicas |
 //! | `tier` | copies of the files in a bucket |
 //!
@@ -27,9 +27,9 @@ mod copier;
 mod directory;
 mod download;
 mod give_up;
+mod group;
 mod proposer;
 mod rebuild;
-mod released;
 pub(crate) mod rpc;
 mod step;
 mod tier;
@@ -65,7 +65,6 @@ const ROWS_PER_RESCAN: usize = 256;
 
 /// The files that a replica's manifest names and the replica lacks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct HistoryStatus {
     /// The files that are absent or damaged, and not uploaded.
     pub missing: Vec<FileHash>,
@@ -155,7 +154,7 @@ impl ReplicaHistory {
 
 /// One replica's history and tiering operations, over its journal and a narrow view of its Raft.
 #[derive(Clone, Copy)]
-pub(super) struct History<'a> {
+pub struct History<'a> {
     group: u64,
     replica: u64,
     journal: &'a Arc<Journal>,

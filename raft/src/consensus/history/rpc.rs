@@ -101,7 +101,6 @@ pub(super) enum ReadFileError {
 
 /// Another replica's manifest, and the files that the replica lacks, including those of a pending manifest change.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct HistoryState {
     pub manifest: Arc<Manifest>,
     pub missing: Vec<FileHash>,

@@ -40,7 +40,6 @@ const ADOPTION_BYTES: u64 = 256 << 20;
 
 /// Why a manifest change did not take effect. Only after `Unknown` may it still do so.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum StepError {
     #[error("this replica no longer leads in that term")]
     NotLeader,

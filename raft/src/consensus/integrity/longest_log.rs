@@ -21,10 +21,10 @@ use crate::consensus::group::Group;
 use crate::consensus::groups::Groups;
 use crate::consensus::peer_query::ask_group_states;
 use crate::consensus::repair::cut::is_fence_term;
+use crate::datadir::quarantine::Quarantine;
 use crate::disk::offloaded;
 use crate::journal::LogPos;
 use crate::planted::Bug;
-use crate::quarantine::Quarantine;
 
 /// A voter that has had the longest log for this long, and does not lead, is reported as awaited.
 const ELECTED_WITHIN: Duration = Duration::from_secs(30);

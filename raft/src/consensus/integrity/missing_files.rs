@@ -17,10 +17,10 @@ use bytes::Bytes;
 
 use crate::consensus::groups::Groups;
 use crate::datadir::FORMATION;
+use crate::datadir::{identity, version_mark};
 use crate::disk::gate::Work;
 use crate::disk::{Io, moved_away, offloaded, read_if_file, visit_each};
 use crate::journal::{Journal, SegmentInfo};
-use crate::{identity, version_mark};
 
 /// How often to check that the data directory and the files in active use still exist.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(2);

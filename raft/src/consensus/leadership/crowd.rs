@@ -50,7 +50,6 @@ impl Crowd {
 impl Groups {
     /// The node is crowded while it leads more than `leaders` Raft groups that are awake, or more than a sixteenth as many
     /// partitions in steady use.
-    #[doc(hidden)]
     pub fn set_max_awake_leaders(&self, leaders: usize) {
         self.crowd.max_awake_leaders.store(leaders, Relaxed);
     }

@@ -8,7 +8,6 @@ use crate::consensus::Group;
 
 /// One replica's view of its Raft group. Positions count entries: the last index plus one.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct ReplicationProgress {
     /// The number of committed entries.
     pub committed: u64,

@@ -50,7 +50,6 @@ impl Goal {
 
 /// The result of [`Group::reconfigure`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Reconfigured {
     /// The goal is the committed membership.
     Done,
@@ -62,7 +61,6 @@ pub enum Reconfigured {
 
 /// Why a membership change did not advance. Calling again is safe.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ReconfigureError {
     #[error("the leader is not confirmed by a quorum")]
     NoQuorum,
@@ -161,7 +159,7 @@ impl Group {
         });
         let share = matched.saturating_sub(first) as f64 / last.saturating_sub(first).max(1) as f64;
         let history = self.history.copied_bytes.lock().get(&replica).copied();
-        let history = history.unwrap_or(0).min(self.history_bytes());
+        let history = history.unwrap_or(0).min(self.history().bytes_to_copy());
         history + (self.journal.total_bytes() as f64 * share.min(1.0)) as u64
     }
 

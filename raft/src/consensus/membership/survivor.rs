@@ -84,7 +84,6 @@ impl Survivor {
     }
 
     /// The history files that this replica has not copied yet and can't get from its segments or the bucket, with their offsets.
-    #[doc(hidden)]
     pub fn missing_history(&self) -> io::Result<Vec<(Range<u64>, String)>> {
         let (manifest, dir) = (self.0.manifest_at_log_end()?, self.0.history_dir());
         let mut segments = self.0.segments();
@@ -307,7 +306,6 @@ impl Survivor {
     }
 
     /// Whether any replica in this data directory may have lost acknowledged entries.
-    #[doc(hidden)]
     pub fn has_suspects(io: &Io, data_dir: &Path) -> io::Result<bool> {
         io.disk.exists(&data_dir.join(crate::datadir::SUSPECT))
     }

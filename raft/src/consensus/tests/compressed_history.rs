@@ -68,9 +68,12 @@ async fn with_text() -> (TestCluster, Replicas) {
 
 async fn compress(replicas: &Replicas) -> u64 {
     let leading = leader(replicas);
-    let row = leading.files_to_compress().remove(0);
-    let saved = leading.compress_row(term(&leading), &row, 0, || true).await;
-    assert_eq!(leading.files_to_compress(), []);
+    let row = leading.history().files_to_compress().remove(0);
+    let saved = leading
+        .history()
+        .compress(term(&leading), (leading.log(), &row), 0, || true)
+        .await;
+    assert_eq!(leading.history().files_to_compress(), []);
     saved.expect("a majority is up")
 }
 
@@ -192,7 +195,13 @@ async fn a_corrupt_block_is_read_from_a_peer_and_repaired_even_if_every_copy_has
             (id - 1) * row.segment.bytes / 3,
         );
     }
-    assert_eq!(replicas[&1].check_history_files().await, [row.segment.hash]);
+    assert_eq!(
+        replicas[&1]
+            .history()
+            .check_files(Arc::new(crate::throttle::Unthrottled))
+            .await,
+        [row.segment.hash]
+    );
     until_equal(&replicas).await;
     assert!(answers(&replicas[&2]).await == before);
 }
@@ -215,7 +224,7 @@ async fn a_file_that_would_shrink_little_stays_as_it_is() {
 async fn a_file_that_does_not_expand_to_its_input_replaces_nothing() {
     let (_cluster, replicas) = with_text().await;
     let (leading, row) = (leader(&replicas), first_row(&replicas[&1]));
-    let scratch = leading.history_scratch().await.expect("it has history");
+    let scratch = leading.history().scratch().await.expect("it has history");
     let mut writer = FileWriter::compressed(scratch, row.from).expect("a new file");
     for batch in leading.journal().read_row(&row).expect("it has the files") {
         writer
@@ -226,7 +235,8 @@ async fn a_file_that_does_not_expand_to_its_input_replaces_nothing() {
     scratch.expansion.as_mut().expect("compressed").hash.0[0] ^= 1;
     let step = Step::compact(std::slice::from_ref(&row), output);
     let refusal = leading
-        .run_history_step(term(&leading), step, Some(scratch), || true)
+        .history()
+        .change(term(&leading), step, Some(scratch), || true)
         .await;
     let expected = "the compressed file does not expand to its input";
     assert_eq!(refusal.err(), Some(StepError::Files(expected.into())));
@@ -234,13 +244,14 @@ async fn a_file_that_does_not_expand_to_its_input_replaces_nothing() {
     // A damaged input is repaired first.
     flip_bit(path(&leading, row.segment_name()), row.segment.bytes - 1);
     let _ = leading
-        .compress_row(term(&leading), &row, 0, || true)
+        .history()
+        .compress(term(&leading), (leading.log(), &row), 0, || true)
         .await
         .expect_err("damaged");
     until_equal(&replicas).await;
     eventually!(
         "the file is due again",
-        !leading.files_to_compress().is_empty()
+        !leading.history().files_to_compress().is_empty()
     )
     .await;
     assert!(compress(&replicas).await > 0);
@@ -367,7 +378,7 @@ impl Rebuild {
         let Fixture { disks, cluster } = Fixture::start().await;
         let replicas = cluster.open_group(GROUP).await;
         let (id, replica) = adopt_without_one(&cluster, &replicas).await;
-        let is_due = || !leader(&replicas).files_to_compress().is_empty();
+        let is_due = || !leader(&replicas).history().files_to_compress().is_empty();
         eventually!("the leader has the plain file", is_due()).await;
         let learn = async || {
             let catalog = Catalog::clone(&leader(&replicas).journal().catalog());
@@ -435,7 +446,7 @@ async fn a_rebuild_is_repeated_after_a_passing_error() {
 async fn an_input_that_stays_unreadable_counts_as_no_copy() {
     for input in [Input::Segment, Input::PlainFile] {
         let rebuild = Rebuild::start(input, Call::Open, 0..usize::MAX).await;
-        let error = || rebuild.replica.history_status().error;
+        let error = || rebuild.replica.history().status().error;
         let is_reported = || error().contains("no replica gave");
         eventually!(format!("the {input:?} counts as no copy"), is_reported()).await;
         // The file is only out of reach. A copy in the quarantine would outlast the erasure of its values.
@@ -469,17 +480,20 @@ async fn a_segment_that_compresses_to_other_bytes_outlasts_giving_up_its_file() 
     // No file is lost while an assigned node does not answer.
     cluster.nodes.retain(|node, _| *node == id);
     let alone = cluster.open_on(id, GROUP).await;
-    let is_lost = || alone.leader_term().is_some() && !alone.history_status().lost.is_empty();
+    let is_lost = || alone.leader_term().is_some() && !alone.history().status().lost.is_empty();
     eventually!("the file counts as lost", is_lost()).await;
 
     // The segment stays for as long as the quarantine can't take it.
     let quarantine = cluster.path_of(id).join("quarantine");
     std::fs::write(&quarantine, "").expect("nothing is quarantined yet");
     assert_eq!(
-        alone.give_up_row(term(&alone), &first_row(&alone)).await,
+        alone
+            .history()
+            .give_up(term(&alone), &first_row(&alone), alone.log())
+            .await,
         Ok(())
     );
-    let is_reported = || alone.history_status().error.contains("quarantine");
+    let is_reported = || alone.history().status().error.contains("quarantine");
     eventually!("the quarantine's error is reported", is_reported()).await;
     assert!(alone.journal().has_segment(0));
 

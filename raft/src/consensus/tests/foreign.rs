@@ -10,7 +10,7 @@ use imprint_proto::ids::{NodeId, StorageId};
 use super::super::{Group, OpenGroupError};
 use super::cluster::{batch, deadline, elected, leader};
 use super::repair::{Fixture, caught_up, check, until_whole, write, write_batches};
-use crate::identity::{self, Identity};
+use crate::datadir::identity::{self, Identity};
 use crate::offline::check::{Options, Verdict, locate};
 use crate::offline::repair::plan;
 

@@ -44,7 +44,7 @@ pub(super) async fn adopt(replicas: &Replicas) -> usize {
         |it| *it == journal.next_offset()
     )
     .await;
-    let adopted = leading.adopt(term(&leading), || true).await;
+    let adopted = leading.history().adopt(term(&leading), || true).await;
     adopted.expect("a majority is up")
 }
 
@@ -98,7 +98,7 @@ async fn merge(group: &Group) -> (Step, Scratch) {
         }
     }
     let built = builder.finish(&[]).expect("not empty");
-    let scratch = group.history_scratch().await.expect("it has history");
+    let scratch = group.history().scratch().await.expect("it has history");
     std::fs::write(scratch.segment_path(), bytes).expect("a new file");
     std::fs::write(scratch.index_path(), &built.index).expect("a new file");
     (Step::compact(&rows, built.row), scratch)
@@ -106,8 +106,11 @@ async fn merge(group: &Group) -> (Step, Scratch) {
 
 pub(super) async fn run_merge(group: &Arc<Group>) -> Result<(), StepError> {
     let (step, built) = merge(group).await;
-    let step = group.run_history_step(term(group), step, Some(built), || true);
-    step.await.map(drop)
+    let step = group
+        .history()
+        .change(term(group), step, Some(built), || true)
+        .await;
+    step.map(drop)
 }
 
 /// The names in `history/` apart from the manifest's, each with the hash of its contents.
@@ -127,7 +130,7 @@ pub(super) async fn until_equal(replicas: &Replicas) {
         let manifests = replicas.values().map(|group| group.journal().manifest());
         let newest = manifests.max_by_key(|m| m.last).expect("replicas");
         for (id, group) in replicas {
-            let (manifest, status) = (group.journal().manifest(), group.history_status());
+            let (manifest, status) = (group.journal().manifest(), group.history().status());
             let segments = group.journal().segments();
             let is_settled = manifest == newest
                 && manifest.pending.is_none()
@@ -230,7 +233,7 @@ async fn damage_in_the_leaders_last_segment_is_repaired_without_a_further_write(
         let leading = leader(&replicas);
         close_by_roll_entry(&leading).await;
         flip_bit(leading.journal().segments()[0].path.clone(), 5_000);
-        let failed = leading.adopt(term(&leading), || true).await;
+        let failed = leading.history().adopt(term(&leading), || true).await;
         assert!(matches!(failed, Err(StepError::Files(_))), "{failed:?}");
         assert_eq!(leading.journal().is_damaged(), needs_peer);
 
@@ -243,7 +246,7 @@ async fn damage_in_the_leaders_last_segment_is_repaired_without_a_further_write(
             for group in open().values() {
                 if let Some(term) = group.leader_term() {
                     // It fails before the repair, and when leadership moves.
-                    let _ = group.adopt(term, || true).await;
+                    let _ = group.history().adopt(term, || true).await;
                 }
             }
             Vec::from_iter(open().values().map(|it| it.journal().manifest().end()))
@@ -317,14 +320,20 @@ async fn a_step_changes_nothing_if_it_is_no_longer_wanted_or_its_files_are_wrong
 
     let ((step, built), is_first) = (merge(&leading).await, AtomicBool::new(true));
     let once = || is_first.swap(false, Ordering::Relaxed);
-    let outcome = leading.run_history_step(term, step, Some(built), once);
-    assert_eq!(outcome.await, Err(StepError::NotWanted));
+    let outcome = leading
+        .history()
+        .change(term, step, Some(built), once)
+        .await;
+    assert_eq!(outcome, Err(StepError::NotWanted));
     until_equal(&replicas).await;
 
     let (step, built) = merge(&leading).await;
     flip_bit(built.segment_path(), 1000);
-    let outcome = leading.run_history_step(term, step, Some(built), || true);
-    let error = outcome.await.expect_err("another hash").to_string();
+    let outcome = leading
+        .history()
+        .change(term, step, Some(built), || true)
+        .await;
+    let error = outcome.expect_err("another hash").to_string();
     assert!(error.contains("does not have the hash"), "{error}");
     until_equal(&replicas).await;
     assert_eq!(leading.journal().manifest().rows, rows);
@@ -339,8 +348,11 @@ async fn a_replica_does_not_report_an_adoption_that_its_segment_contradicts() {
     let (built, _) = leading.journal().build_from_segment(0..8).expect("sealed");
     let mut row = built.row;
     row.segment.hash.0[0] ^= 1;
-    let step = leading.run_history_step(term(&leading), Step::adopt(vec![row]), None, || true);
-    let error = step.await.expect_err("nobody has it").to_string();
+    let step = leading
+        .history()
+        .change(term(&leading), Step::adopt(vec![row]), None, || true)
+        .await;
+    let error = step.expect_err("nobody has it").to_string();
     assert!(error.contains("differs from the one"), "{error}");
     assert!(leading.journal().manifest().rows.is_empty());
 
@@ -382,7 +394,7 @@ async fn a_learner_is_promoted_only_once_it_has_the_files() {
         outcome.expect("a quorum"),
         Reconfigured::WaitsFor(NodeId(4))
     );
-    assert_eq!(learner.history_status().missing.len(), 6);
+    assert_eq!(learner.history().status().missing.len(), 6);
 
     // The first read uses up this limit.
     set_throttle(1);
@@ -427,7 +439,7 @@ async fn the_scrub_finds_a_flipped_bit_and_the_file_is_fetched_again() {
 
     let index = first_row(&group).index;
     std::fs::remove_file(path(&group, first_row(&group).index_name())).expect("it exists");
-    group.report_history_damage(index.hash);
+    group.history().report_damage(index.hash);
     until_equal(&replicas).await;
 }
 
@@ -439,7 +451,10 @@ async fn a_file_that_is_damaged_everywhere_is_pieced_together() {
         flip_bit(path(group, row.segment_name()), id * 15_000);
         flip_bit(path(group, row.index_name()), id * 3);
     }
-    let found = replicas[&1].check_history_files().await;
+    let found = replicas[&1]
+        .history()
+        .check_files(Arc::new(crate::throttle::Unthrottled))
+        .await;
     assert_eq!(found, [row.segment.hash, row.index.hash]);
     until_equal(&replicas).await;
 }
@@ -464,11 +479,11 @@ async fn a_step_needs_disk_space_on_a_majority_and_the_others_follow() {
     run_merge(&leading).await.expect("two have space");
     let full = &replicas[&followers[1]];
     eventually!("the full replica says what it lacks", {
-        let status = full.history_status();
+        let status = full.history().status();
         status.missing.len() == 2 && status.error.contains("the disk is full")
     })
     .await;
-    let state = leading.history_state_of(NodeId(followers[1])).await;
+    let state = leading.history().state_of(NodeId(followers[1])).await;
     assert_eq!(state.expect("it answers").missing.len(), 2);
 
     set_level(&followers[1], SpaceLevel::Enough);

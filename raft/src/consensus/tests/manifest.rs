@@ -42,7 +42,11 @@ async fn cluster_of(nodes: u64, messages: u64) -> (TestCluster, Replicas) {
 async fn adopt(leading: &Arc<Group>) -> u64 {
     let journal = leading.journal();
     let adopted = async || {
-        leading.adopt(leading.epoch(), || true).await.unwrap();
+        leading
+            .history()
+            .adopt(leading.epoch(), || true)
+            .await
+            .unwrap();
         journal.manifest().end()
     };
     eventually!(

@@ -478,7 +478,7 @@ fn markers_that_are_no_files_are_not_taken_for_missing() {
     let io = io_on(&RealDisk);
     assert!(SuspectReplicas::load(&io, dir.path(), || vec![7]).is_suspect(7));
     assert!(VolumeReplacement::load(&io, dir.path()).is_err());
-    assert!(crate::version_mark::load(io.disk.as_ref(), dir.path()).is_err());
+    assert!(crate::datadir::version_mark::load(io.disk.as_ref(), dir.path()).is_err());
 }
 
 /// A repair closes a replica and opens it again.
@@ -592,7 +592,8 @@ async fn a_waived_voter_that_returns_keeps_its_committed_entries_in_quarantine()
     elected(&replicas).await;
     write(&replicas, b"in its place").await;
     start(&mut cluster, &disks, 3).await;
-    let quarantine = crate::quarantine::Quarantine::undated(&disks[&3], &cluster.path_of(3));
+    let quarantine =
+        crate::datadir::quarantine::Quarantine::undated(&disks[&3], &cluster.path_of(3));
     eventually!(
         "the last copy is kept",
         quarantine.kept().unwrap(),

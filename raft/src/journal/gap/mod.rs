@@ -38,7 +38,6 @@ use crate::statelog::GroupState;
 use count::{LostBatches, Run};
 
 /// One damaged range of a segment, and its stand-ins.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gap {
     pub segment: SegmentName,

@@ -67,5 +67,4 @@ pub(crate) use store::{
 };
 
 /// The file in a Raft group's directory in which a node keeps what its segments and history files would take in Kafka.
-#[doc(hidden)]
 pub const KAFKA_BYTES_FILE: &str = "kafka-bytes";

@@ -17,7 +17,6 @@ pub const MIN_SAVING_PERCENT: u64 = 25;
 
 /// Some batches of a log, and their length as compressed blocks.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Sample {
     pub plain_bytes: u64,
     pub compressed_bytes: u64,

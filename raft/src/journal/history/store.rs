@@ -275,35 +275,29 @@ impl ManifestStore {
 
 impl Journal {
     /// The durable manifest. It may be ahead of this log.
-    #[doc(hidden)]
     pub fn manifest(&self) -> Arc<Manifest> {
         Arc::clone(&self.manifest_store.current.borrow())
     }
 
     /// [`Journal::manifest`], and which of its files are compressed.
-    #[doc(hidden)]
     pub fn catalog(&self) -> Arc<Catalog> {
         Arc::clone(&self.manifest_store.catalog.lock())
     }
 
-    #[doc(hidden)]
     pub fn watch_manifest(&self) -> watch::Receiver<Arc<Manifest>> {
         self.manifest_store.current.subscribe()
     }
 
     /// Whether this replica has a manifest.
-    #[doc(hidden)]
     pub fn has_history(&self) -> bool {
         self.manifest_store.current.borrow().last.is_some()
     }
 
-    #[doc(hidden)]
     pub fn history_dir(&self) -> PathBuf {
         self.dir.join(DIR_NAME)
     }
 
     /// The log start offset that clients see. Without history it is [`Journal::start_offset`].
-    #[doc(hidden)]
     pub fn log_start(&self) -> u64 {
         let journal_start = self.start_offset();
         let manifest = self.manifest_store.current.borrow();
@@ -324,7 +318,6 @@ impl Journal {
     }
 
     /// Stores a peer's manifest, if it is newer than this one. It must name no compressed file that this replica does not know of.
-    #[doc(hidden)]
     pub async fn install_manifest(self: &Arc<Self>, manifest: Manifest) -> io::Result<()> {
         self.install_catalog(Catalog::of(manifest, self.catalog().expansions()))
             .await
@@ -377,7 +370,6 @@ impl Journal {
     }
 
     /// Rewrites the manifest if a copy is lost or damaged. Returns whether it did.
-    #[doc(hidden)]
     pub async fn repair_manifest_copies(self: &Arc<Self>) -> io::Result<bool> {
         let _changing = self.manifest_store.changing.lock().await;
         if !self.has_history() {

@@ -46,7 +46,6 @@ impl Journal {
     }
 
     /// As [`Journal::digest`]. This may take hours, during which the log is appended to, trimmed and repaired.
-    #[doc(hidden)]
     pub fn digest_throttled(
         self: &Arc<Self>,
         upto_offset: u64,

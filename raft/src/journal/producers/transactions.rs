@@ -44,7 +44,6 @@ imprint_proto::envelope! {
 
 /// Why the transaction checks refused a batch. Nothing was appended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum TransactionRefusal {
     /// The batch has no valid [`Ticket`], or its epoch is not the open transaction's. A retry asks the coordinator again.
     #[error("the producer's transaction changed while the batch was in flight")]
@@ -64,13 +63,6 @@ impl TransactionRefusal {
     pub fn of_kind(kind: u32) -> Option<Self> {
         Self::ALL.into_iter().find(|known| *known as u32 == kind)
     }
-
-    /// From the text in `ProposeError::Refused`. That enum is exhaustive and cannot carry this type.
-    pub fn of_text(text: &str) -> Option<Self> {
-        Self::ALL
-            .into_iter()
-            .find(|known| known.to_string() == text)
-    }
 }
 
 impl From<TransactionRefusal> for VoidOutcome {
@@ -83,7 +75,6 @@ impl From<TransactionRefusal> for VoidOutcome {
 
 /// A producer's state in one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ProducerState {
     pub producer_id: u64,
     pub epoch: u16,
@@ -138,7 +129,6 @@ impl SavedTransactions {
 
 impl Journal {
     /// Whether an append of this producer would still accept the ticket.
-    #[doc(hidden)]
     pub fn ticket_holds(&self, producer_id: u64, ticket: Ticket) -> bool {
         let inner = self.inner.lock();
         let (table, term) = (&inner.producers, inner.metadata.last_term());

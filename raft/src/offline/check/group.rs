@@ -78,7 +78,7 @@ impl Checker<'_> {
             None
         };
         let state = scan.as_ref().map(|scan| scan.state());
-        self.history_marks = scan.map(|scan| scan.history_marks).unwrap_or_default();
+        self.file_marks = scan.map(|scan| scan.file_marks).unwrap_or_default();
         if state.is_none() {
             let found = "no state log: indexes, terms and the synced offset are not checked";
             self.push(Item::new("group", Some(group), dir, Verdict::Note, found));

@@ -33,7 +33,7 @@ impl Checker<'_> {
         let names = ignore_media_error(self.disk.list(&dir)).map_err(wrap)?;
         let names = names.unwrap_or_default();
         // Without the mark, a start ignores the directory.
-        if !self.history_marks.contains(&group) && (by_state || names.is_empty()) {
+        if !self.file_marks.groups.contains(&group) && (by_state || names.is_empty()) {
             return Ok(());
         }
         let copies = ManifestCopies::new(self.disk, group_dir, group, ClusterMark::default());

@@ -28,7 +28,7 @@ use crate::journal::SegmentName;
 use crate::journal::integrity::damage::BadRange;
 use crate::journal::integrity::digest::SealedDigest;
 use crate::statelog::NodeState;
-use crate::statelog::history::HistoryMarks;
+use crate::statelog::history::FileMarks;
 use crate::statelog::wal::replay;
 
 /// The severity of a finding, from intact to damaged.
@@ -302,7 +302,7 @@ pub(crate) struct Checker<'a> {
     in_use: OnceCell<Vec<FileId>>,
     wal: replay::Preview,
     /// The Raft groups that have history, once the state log is read.
-    history_marks: HistoryMarks,
+    file_marks: FileMarks,
 }
 
 /// Looks at everything in a place. Writes nothing.
@@ -313,7 +313,7 @@ pub fn check(disk: &dyn Disk, place: &Place, options: &Options<'_>) -> Result<Re
         options,
         items: Vec::new(),
         in_use: OnceCell::new(),
-        history_marks: HistoryMarks::new(),
+        file_marks: FileMarks::default(),
         wal: replay::preview(disk, &place.data.join(STATE)),
     };
     match &place.group {

@@ -235,7 +235,7 @@ impl Checker<'_> {
             );
             self.items.push(item);
         }
-        self.history_marks.clone_from(&scan.history_marks);
+        self.file_marks.clone_from(&scan.file_marks);
         Ok(Some(scan.state()))
     }
 
@@ -248,7 +248,7 @@ impl Checker<'_> {
         if wal::replay::dependent_groups(state).is_empty() {
             return;
         }
-        for name in self.wal.conditions.damaged(&self.history_marks) {
+        for name in self.wal.conditions.damaged(&self.file_marks) {
             let path = self.data.join(STATE).join(name);
             let found = "missing or partly unreadable, so any replica may lack its last batches";
             let item = Item::new("write-ahead log", None, &path, Verdict::Damaged, found);
@@ -305,7 +305,7 @@ impl Checker<'_> {
     fn groups_without_directory(&mut self, state: &NodeState) -> Result<(), Failed> {
         for (group, kept) in &state.groups {
             let dir = group_dir(self.data, *group);
-            if self.history_marks.contains(group) && !self.exists(&dir)? {
+            if self.file_marks.groups.contains(group) && !self.exists(&dir)? {
                 self.history(*group, &dir, true, |_| false)?;
             }
             if kept.must_have() > kept.empty_end && !self.exists(&dir)? {
@@ -365,7 +365,7 @@ impl Checker<'_> {
             let bytes = bytes.map_or(String::new(), |bytes| format!(", {bytes} bytes"));
             let found = format!("quarantined: {}{bytes}", why(&name));
             let item = Item::new("quarantine", None, &path, Verdict::Note, found);
-            self.push(item.todo(match crate::quarantine::is_kept(&name) {
+            self.push(item.todo(match crate::datadir::quarantine::is_kept(&name) {
                 true => "it may have the last copy of messages, and stays until you delete it",
                 false => "a quarantined file is removed seven days after the date in its name; delete it earlier if nobody needs it",
             }));

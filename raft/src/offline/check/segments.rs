@@ -48,7 +48,7 @@ impl Checker<'_> {
             if judged.is_none()
                 && next.is_some_and(|next| next.base_offset <= log.group_state.start_offset)
             {
-                let found = match self.history_marks.contains(&log.group) {
+                let found = match self.file_marks.groups.contains(&log.group) {
                     true => "in history or trimmed: it is deleted once no replica needs it",
                     false => "trimmed: it is deleted once no replica needs it",
                 };

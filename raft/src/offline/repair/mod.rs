@@ -15,7 +15,6 @@ use std::sync::Arc;
 
 use fill::Act;
 pub use fill::{Source, SourceError};
-#[doc(hidden)]
 pub use gaps::{Coordinator, Decision, Gap, Gaps, Known, LostMarker, MarkerOutcome, NoGap, Piece};
 pub use give_up::{GiveUpError, Loss, give_up, leave_fence, loss};
 

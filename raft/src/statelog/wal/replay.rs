@@ -15,7 +15,7 @@ use crate::datadir::quarantine::Quarantine;
 use crate::datadir::suspect;
 use crate::disk::{self, Disk, DiskFile, Io, OpenMode};
 use crate::statelog::NodeState;
-use crate::statelog::history::{HistoryMarks, WAL_OF_VERSION_8};
+use crate::statelog::history::FileMarks;
 
 /// The log is read once for each so many segments, which bounds the open files and needs no memory for its contents.
 const SEGMENTS_PER_PASS: usize = 128;
@@ -37,10 +37,10 @@ pub(crate) struct Conditions(Vec<(&'static str, Condition)>);
 
 impl Conditions {
     /// The names of the files that may have lost frames, given the state log's marks.
-    pub fn damaged(&self, marks: &HistoryMarks) -> Vec<&'static str> {
+    pub fn damaged(&self, marks: &FileMarks) -> Vec<&'static str> {
         let damaged = self.0.iter().filter(|(_, condition)| match condition {
             Condition::Intact | Condition::Torn => false,
-            Condition::Unproven => marks.contains(&WAL_OF_VERSION_8),
+            Condition::Unproven => marks.has_wal_of_version_8,
             Condition::Damaged => true,
         });
         damaged.map(|(name, _)| *name).collect()
@@ -171,7 +171,7 @@ pub(in crate::statelog) fn replay(
     io: &Io,
     dir: &Path,
     state: &NodeState,
-    marks: &HistoryMarks,
+    marks: &FileMarks,
 ) -> io::Result<()> {
     replay_and_empty(io, dir, state, marks).map_err(|error| {
         let reason = format!(
@@ -181,12 +181,7 @@ pub(in crate::statelog) fn replay(
     })
 }
 
-fn replay_and_empty(
-    io: &Io,
-    dir: &Path,
-    state: &NodeState,
-    marks: &HistoryMarks,
-) -> io::Result<()> {
+fn replay_and_empty(io: &Io, dir: &Path, state: &NodeState, marks: &FileMarks) -> io::Result<()> {
     let disk = io.disk.as_ref();
     let log = Log::survey(disk, dir)?;
     let write = |file: &dyn DiskFile, bytes: &[u8], pos| {
@@ -241,7 +236,7 @@ fn replay_and_empty(
         }
     }
     for path in FILE_NAMES.map(|name| dir.join(name)) {
-        if marks.contains(&WAL_OF_VERSION_8) {
+        if marks.has_wal_of_version_8 {
             io.space.with_reserve(disk, || leave_empty(disk, &path))?;
         } else if disk.is_file(&path)? {
             // Empty the file durably first. A power loss could undo the unsynced removal, and old writes would be replayed after a

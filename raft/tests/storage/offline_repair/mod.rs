@@ -14,8 +14,8 @@ use crate::journal_support::{
     GROUP, Storage, admit, append_ok, at, blank, group_dir, io_on, membership, now, open_in,
     read_all, sent, small,
 };
+use imprint_raft::datadir::identity::{self, Identity};
 use imprint_raft::disk::{Disk, InlineOffload, OpenMode, RealDisk, SimDisk};
-use imprint_raft::identity::{self, Identity};
 use imprint_raft::journal::{LogPos, NewEntry, OpenError, SegmentName};
 use imprint_raft::offline::check::{self, Options, Place, Report, Verdict};
 use imprint_raft::offline::repair::{self, Source};

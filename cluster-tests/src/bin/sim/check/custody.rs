@@ -75,7 +75,7 @@ impl Watch {
                 if !manifest.has_uploads() {
                     continue;
                 }
-                let status = replica.tier_status();
+                let status = replica.history().tier_status();
                 let evicted = manifest
                     .rows
                     .iter()
@@ -113,7 +113,7 @@ impl Watch {
         let replicas = world.started().flat_map(|(_, node)| node.groups.all());
         let mut tiered = replicas.filter(|replica| replica.id() > 0);
         tiered.all(|replica| {
-            let status = replica.tier_status();
+            let status = replica.history().tier_status();
             status.lag_bytes == 0 && status.remote_end == Some(replica.journal().next_offset())
         })
     }

@@ -315,6 +315,7 @@ impl History {
         replicas(world, id).iter().find_map(|(host, replica)| {
             let journal = replica.journal();
             if let Some(row) = replica
+                .history()
                 .files_to_compress()
                 .pop()
                 .filter(|_| replica.is_leader())

@@ -1,6 +1,6 @@
 //! Keeps the model and the machines in step with changes of members and replicas.
 
-use imprint_node::controller::ControllerState;
+use imprint_node_state::controller::ControllerState;
 use imprint_proto::ids::NodeId;
 use imprint_raft::consensus::Group;
 

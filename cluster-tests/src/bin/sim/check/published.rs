@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use imprint_node::config::units::parse_size;
-use imprint_node::consumer_groups::GroupsState;
-use imprint_node::controller::ControllerState;
-use imprint_node::core::Core;
+use imprint_node_core::core::Core;
+use imprint_node_state::config::units::parse_size;
+use imprint_node_state::consumer_groups::GroupsState;
+use imprint_node_state::controller::ControllerState;
 use imprint_node_state::queues::QueuesState;
 use imprint_node_state::schemas::SchemasState;
 use imprint_raft::consensus::Group;

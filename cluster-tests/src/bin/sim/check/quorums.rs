@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use imprint_node::consumer_groups::partition_of;
-use imprint_node::controller::ControllerState;
+use imprint_node_state::consumer_groups::partition_of;
+use imprint_node_state::controller::ControllerState;
 
 use crate::world::{Host, Millis, World};
 

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use imprint_node::config::{HostPort, NodeConfig, Settings};
-use imprint_node::core::Core;
-use imprint_node::formation::FormationError;
-use imprint_node::node::{Node, NodeError, Seams};
+use imprint_node_core::core::Core;
+use imprint_node_server::node::{Node, NodeError, Seams};
+use imprint_node_state::config::{HostPort, NodeConfig, Settings};
+use imprint_node_state::formation::FormationError;
 use imprint_proto::ids::NodeId;
 use imprint_raft::causes::with_causes;
 use imprint_raft::consensus::Groups;
@@ -181,7 +181,8 @@ async fn serve(
 ) {
     let exit = Arc::clone(&seams.io.on_fatal);
     let failed = |error: &NodeError| exit(&with_causes(error));
-    let node = match Node::start_with_bucket(config, settings, seams, bucket).await {
+    let node = match Node::start_with_bucket(NodeConfig { settings, ..config }, seams, bucket).await
+    {
         Ok(node) => node,
         Err(error) => return failed(&error),
     };

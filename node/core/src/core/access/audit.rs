@@ -11,7 +11,7 @@ use crate::{
     core::CoreParts,
     failure::{Failure, Reason, Subreason},
     metrics::Metrics,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::ids::NodeId;
 use parking_lot::Mutex;
@@ -254,7 +254,6 @@ impl Action {
     }
 
     /// For a request whose parts fail by themselves. Takes each part's reason, which is empty for a success.
-    #[doc(hidden)]
     pub fn ended_in_parts<'a>(self, reasons: impl IntoIterator<Item = &'a str>) {
         if let Some(mut pending) = self.0 {
             pending.outcome = outcome_of(reasons);

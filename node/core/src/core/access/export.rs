@@ -4,7 +4,7 @@ use super::{Access, rules::to_export};
 use crate::{
     access::{Part, Resource, Right, rights::topic_of},
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
 };
 
 #[derive(Clone, Copy)]

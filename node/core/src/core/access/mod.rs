@@ -36,7 +36,7 @@ use crate::{
     controller::ControllerState,
     failure::{Failure, Reason, Subreason},
     oidc::Provider,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_raft::seams::{Clock, Listener};
 use std::{sync::Arc, time::Duration};

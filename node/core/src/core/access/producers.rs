@@ -1,7 +1,7 @@
 //! Remembers which users a transaction coordinator has allowed to write as which producers, to spare each batch a round trip.
 
 use super::Access;
-use crate::request::context::CallContext;
+use crate::request::CallContext;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 use tokio::time::Instant;

@@ -7,7 +7,7 @@ use crate::{
         users::{DEFAULT_USER, MAX_USERS},
     },
     failure::{Failure, Subreason},
-    request::context::CallContext,
+    request::CallContext,
 };
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};

@@ -8,7 +8,7 @@ use crate::{
     },
     config::{Settings, keys},
     failure::{Failure, Reason, Subreason},
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::ids::NodeId;
 use parking_lot::RwLock;

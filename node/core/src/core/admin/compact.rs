@@ -8,15 +8,17 @@ use crate::{
     backend::Replica,
     compaction::{Backlog, why_paused},
     controller::{protection, settings::TopicSettings},
-    core::duties::Work,
-    core::forwarded,
-    core::routing::{
-        leader::{Effect, confirm_leader},
-        lookup::{Found, check_not_internal},
-        query::ask_each,
+    core::{
+        duties::Work,
+        forwarded,
+        routing::{
+            leader::{Effect, confirm_leader},
+            lookup::{Found, check_not_internal},
+            query::ask_each,
+        },
     },
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     retention::Retention,
     version::COMPACTION,
 };

@@ -7,7 +7,7 @@ use crate::{
         forwarded,
         routing::{lookup::Found, query::replica_query},
     },
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::{ids::NodeId, v1};
 use std::cmp::Reverse;

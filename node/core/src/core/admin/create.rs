@@ -11,7 +11,7 @@ use crate::{
     core::control::refusal,
     failure::Failure,
     file_limit,
-    request::context::CallContext,
+    request::CallContext,
     version::WIDE_TOPICS,
 };
 use imprint_proto::{ids::NodeId, v1};

@@ -18,7 +18,7 @@ use crate::{
     },
     failure::{Failure, Subreason},
     forward::calls::Op,
-    request::context::CallContext,
+    request::CallContext,
     retention::{Retention, format::size},
     support::units::format_duration,
 };

@@ -12,7 +12,7 @@ use crate::{
         calls::Op,
         ops::{DamageWire, ReplicaDetails, ReplicaQuery, ReplicaState},
     },
-    request::context::CallContext,
+    request::CallContext,
     retention::{NextDeletion, Retention, mirrored::SourceRules},
     support::fan_out::join_all,
 };

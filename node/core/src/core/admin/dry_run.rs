@@ -7,7 +7,7 @@ use crate::{
     },
     core::control::refusal,
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::v1;
 use std::sync::Arc;

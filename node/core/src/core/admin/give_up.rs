@@ -9,13 +9,15 @@ use super::{
 };
 use crate::{
     backend::Replica,
-    core::forwarded,
-    core::routing::{
-        leader::{Effect, confirm_leader},
-        lookup::{Found, check_not_internal},
+    core::{
+        forwarded,
+        routing::{
+            leader::{Effect, confirm_leader},
+            lookup::{Found, check_not_internal},
+        },
     },
     failure::{Failure, Reason, Subreason},
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::v1;
 use imprint_raft::{consensus::history::StepError, journal::history::Row};

@@ -11,7 +11,7 @@ use crate::{
         health::LOST_HISTORY_REMEDY, local::read_limits::ReadLimit, routing::leader::read_failure,
     },
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
 };
 use bytes::Bytes;
 use imprint_proto::{
@@ -180,7 +180,7 @@ async fn digest_of(
         }
         sleep(SYNC_LOOK).await;
     }
-    let digest = replica.digest_throttled(upto, Arc::clone(&throttle)).await;
+    let digest = replica.digest(upto, Arc::clone(&throttle)).await;
     let digest = digest.map_err(|error| read_failure(replica, error))?;
     check_history_files(replica, throttle).await?;
     let segments = digest.segments.iter().map(|segment| v1::SegmentDigest {
@@ -209,7 +209,7 @@ async fn check_history_files(
     let Some(history) = replica.history() else {
         return Ok(());
     };
-    let bad = history.check_files_throttled(throttle).await;
+    let bad = history.check_files(throttle).await;
     let bad = bad.map_err(|error| Failure::new(Reason::ReplicaNotOpen, error.to_string()))?;
     let Some(first) = bad.first() else {
         return Ok(());

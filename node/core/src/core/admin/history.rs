@@ -10,7 +10,7 @@ use crate::{
         routing::{lookup::Found, query::replica_query},
     },
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
     tiering::{may_have_objects, wants_uploads},
 };

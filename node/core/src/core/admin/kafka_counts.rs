@@ -3,7 +3,7 @@
 use super::Admin;
 use crate::{
     core::{forwarded, routing::leader::Effect},
-    request::context::CallContext,
+    request::CallContext,
     retention::mirrored::{KafkaCountQuery, KafkaCounts},
 };
 use imprint_proto::ids::NodeId;

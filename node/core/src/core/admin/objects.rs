@@ -3,10 +3,12 @@
 use super::{Admin, polled::Polled};
 use crate::{
     backend::Replica,
-    core::forwarded,
-    core::routing::leader::{Effect, confirm_leader},
+    core::{
+        forwarded,
+        routing::leader::{Effect, confirm_leader},
+    },
     failure::{Failure, Reason, Subreason},
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
     tiering::{self, may_have_objects, ownership},
 };

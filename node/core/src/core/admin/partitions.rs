@@ -10,7 +10,7 @@ use crate::{
     },
     core::{health::capacity::replica_memory_warning, routing::lookup::check_not_internal},
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::{envelope, v1};
 use std::sync::Arc;

@@ -7,7 +7,7 @@ use crate::{
         lookup::{Found, all_partitions},
         query::ask_each,
     },
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::ids::NodeId;
 use std::{sync::Arc, time::Duration};

@@ -9,7 +9,7 @@ use crate::{
     core::forwarded,
     failure::{Failure, Reason},
     object_stores::{Location, Provider},
-    request::context::CallContext,
+    request::CallContext,
     support::fan_out::join_all,
     tiering::{
         self, NO_BUCKET,

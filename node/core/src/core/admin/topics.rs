@@ -14,7 +14,7 @@ use crate::{
         routing::lookup::{all_partitions, check_not_internal},
     },
     failure::{Failure, Subreason},
-    request::context::CallContext,
+    request::CallContext,
     tiering::NO_BUCKET,
 };
 use imprint_proto::{limits::BatchLimits, v1};

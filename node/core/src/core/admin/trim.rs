@@ -8,16 +8,18 @@ use super::Admin;
 use crate::{
     backend::{LogOffsets, Replica},
     controller::protection,
-    core::forwarded,
-    core::routing::{
-        leader::{Effect, confirm_leader, propose_failure},
-        lookup::{Found, check_not_internal},
-        position,
-        query::ask_each,
+    core::{
+        forwarded,
+        routing::{
+            leader::{Effect, confirm_leader, propose_failure},
+            lookup::{Found, check_not_internal},
+            position,
+            query::ask_each,
+        },
     },
     failure::{Failure, Reason, Subreason},
     metrics::TrimCause,
-    request::context::CallContext,
+    request::CallContext,
     version::TOPIC_PROTECTION,
 };
 use imprint_proto::v1::{self, position::At};

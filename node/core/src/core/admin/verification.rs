@@ -17,7 +17,7 @@ use crate::{
         },
     },
     failure::Failure,
-    request::context::{CallContext, MAX_HOPS},
+    request::{CallContext, MAX_HOPS},
 };
 use futures_util::{StreamExt, stream};
 use imprint_proto::{

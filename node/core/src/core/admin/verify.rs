@@ -18,13 +18,15 @@ use super::{
     verification::Progress,
 };
 use crate::{
-    backend::Replica,
-    core::forwarded,
-    core::health::LOST_HISTORY_REMEDY,
-    core::routing::{leader::read_failure, lookup::Found, query::replica_query},
+    backend::{Replica, pieces_of},
+    core::{
+        forwarded,
+        health::LOST_HISTORY_REMEDY,
+        routing::{leader::read_failure, lookup::Found, query::replica_query},
+    },
     failure::{Failure, Reason},
     forward::ops::{ContentsQuery, ReplicaState},
-    request::context::CallContext,
+    request::CallContext,
     support::fan_out::join_all,
     turns::{BACKGROUND, TURN_BYTES, Work},
 };
@@ -290,7 +292,7 @@ impl Admin {
                 break;
             }
             next = read.next_offset;
-            for piece in &read.pieces {
+            for piece in &pieces_of(&read.batches) {
                 bytes += piece.len() as u64;
                 hash.update(piece);
             }

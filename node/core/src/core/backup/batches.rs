@@ -9,15 +9,18 @@ use super::Backups;
 use crate::{
     backend::{ProposeError, Replica},
     controller::ControllerState,
-    core::routing::{
-        leader::{Effect, linearize_failure, propose_failure, transaction_failure},
-        lookup::Found,
-        query::questions,
+    core::{
+        disk_guard::Allowance,
+        forwarded,
+        routing::{
+            leader::{Effect, linearize_failure, propose_failure},
+            lookup::Found,
+            query::questions,
+        },
     },
-    core::{disk_guard::Allowance, forwarded},
     failure::{Failure, Reason},
     permits::Wanted,
-    request::context::CallContext,
+    request::CallContext,
     version::PACKED_BATCHES,
 };
 use bytes::Bytes;
@@ -26,7 +29,6 @@ use imprint_proto::{
     limits::DEFAULT_MAX_BATCH_BYTES,
     v1,
 };
-use imprint_raft::journal::TransactionRefusal;
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -112,7 +114,7 @@ impl Backups<'_> {
                 Err(ProposeError::OffsetMismatch { expected, next })
                     if end <= expected && expected < next => {}
                 Err(error) => return Err(propose_failure(error)),
-                Ok(appended) => appended.map_err(transaction_failure)?,
+                Ok(()) => {}
             }
         }
         if request.start_offset > replica.offsets().start {
@@ -183,16 +185,14 @@ async fn append(
     replica: &dyn Replica,
     batches: Vec<AdmittedBatch>,
     deadline: Instant,
-) -> Result<Result<(), TransactionRefusal>, ProposeError> {
+) -> Result<(), ProposeError> {
     let (mut lane, mut outcomes) = (replica.lane()?, Vec::new());
     for batch in batches {
         let offset = batch.header().base_offset;
-        outcomes.push(lane.append(batch, Some(offset), deadline).await?);
+        outcomes.push(lane.submit(batch, Some(offset), deadline).await?);
     }
     for outcome in outcomes {
-        if let Err(refusal) = outcome.await? {
-            return Ok(Err(refusal));
-        }
+        outcome.await?;
     }
-    Ok(Ok(()))
+    Ok(())
 }

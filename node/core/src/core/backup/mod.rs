@@ -32,7 +32,7 @@ use crate::{
     },
     failure::{Failure, Reason, Subreason},
     forward::calls::Op,
-    request::context::CallContext,
+    request::CallContext,
     version::{BACKUP_RIGHT, KAFKA_ACCESS, KAFKA_CONFIGS, PACKED_BATCHES, RESTORE, WIDE_TOPICS},
 };
 use futures_util::{StreamExt, stream};

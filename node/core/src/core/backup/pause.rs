@@ -10,13 +10,15 @@ use crate::{
         ControllerState, TopicRecord,
         settings::{COMPACTION, Settings, may_have_history},
     },
-    core::forwarded,
-    core::routing::{
-        leader::Effect,
-        lookup::{Found, all_partitions},
+    core::{
+        forwarded,
+        routing::{
+            leader::Effect,
+            lookup::{Found, all_partitions},
+        },
     },
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::v1;
 use std::{sync::Arc, time::Duration};

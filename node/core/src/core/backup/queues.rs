@@ -13,7 +13,7 @@ use crate::{
         queues::QueueDetail,
     },
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
 };
 use bytes::Bytes;
 use std::collections::BTreeMap;

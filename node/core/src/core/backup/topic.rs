@@ -9,7 +9,7 @@ use crate::{
     },
     core::routing::query::QUESTIONS_AT_A_TIME,
     failure::{Failure, Subreason},
-    request::context::CallContext,
+    request::CallContext,
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
 use imprint_proto::v1;

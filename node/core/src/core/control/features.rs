@@ -7,7 +7,7 @@ use crate::{
         version_step::{self, Blocker, MemberVersions},
     },
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
     version::{FEATURES, LATEST, feature},
 };

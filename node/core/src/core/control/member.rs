@@ -10,7 +10,7 @@ use crate::{
         Command, ControllerState, ReplaceVolume, Verdict, mutation::StoredMutation, version_step,
     },
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
     version::VOLUME_REPLACEMENT,
 };

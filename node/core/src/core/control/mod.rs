@@ -21,7 +21,7 @@ use crate::{
     },
     failure::{Failure, Reason},
     forward::ForwardReply,
-    request::context::CallContext,
+    request::CallContext,
     version::{CLUSTER_SETTINGS, VersionBoard},
 };
 use bytes::Bytes;

@@ -7,7 +7,7 @@ use crate::{
         ControllerState, DEFAULT_REPLICATION, assignment::PinLeaders, maintenance::SetDownNodes,
     },
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     version::{KAFKA_ADMIN, PLACEMENT},
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};

@@ -18,7 +18,7 @@ use crate::{
     controller::ControllerState,
     core::routing::query::questions,
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_mirror::signed_offset;
 use imprint_proto::v1;

@@ -19,7 +19,7 @@ use crate::{
         consumer::ConsumerMember,
     },
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
 };
 use bytes::Bytes;

@@ -8,7 +8,7 @@ use crate::{
     },
     core::routing::lookup::all_partitions,
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
     version::KAFKA_PARITY,
 };
 use imprint_mirror::signed_offset;

@@ -16,7 +16,7 @@ use crate::{
     },
     core::configs::GroupConfigs,
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
     support::{btree, pattern::Pattern},
     version::{CONSUMER_PROTOCOL, SHARE_GROUPS},
 };

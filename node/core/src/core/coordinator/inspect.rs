@@ -4,11 +4,13 @@ use super::{Coordinator, leader::GroupCoordinator, members::named, no_group};
 use crate::{
     access::{Resource, Right},
     consumer_groups::{Command, DeleteGroup, Group, Protocol, Slot},
-    core::fetch::at_offset,
-    core::routing::{lookup::Found, query::ask_each},
+    core::{
+        fetch::at_offset,
+        routing::{lookup::Found, query::ask_each},
+    },
     failure::{Failure, Reason},
     forward::ops::PlaceState,
-    request::context::CallContext,
+    request::CallContext,
     version::FINAL_GROUP_DELETION,
 };
 use imprint_proto::paging::fold_pages;

@@ -5,7 +5,7 @@ use crate::{
     config::keys,
     consumer_groups::{GroupsState, Lag},
     core::routing::query::QUESTIONS_AT_A_TIME,
-    request::context::CallContext,
+    request::CallContext,
 };
 use futures_util::{StreamExt, stream};
 use imprint_proto::v1;

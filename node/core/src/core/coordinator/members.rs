@@ -12,7 +12,7 @@ use crate::{
     controller::TopicRecord,
     core::routing::query::questions,
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
 };
 use imprint_proto::v1;

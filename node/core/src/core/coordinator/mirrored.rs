@@ -8,7 +8,7 @@ use crate::{
     },
     core::{ask_each, routing::lookup::partitions_of},
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
 };
 use imprint_proto::v1;

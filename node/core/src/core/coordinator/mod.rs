@@ -60,7 +60,7 @@ use crate::{
     controller::{ControllerState, TopicRecord},
     failure::{Failure, Reason},
     forward::ops::GroupCallRecord,
-    request::context::CallContext,
+    request::CallContext,
     retention::RetentionState,
     support::fan_out::join_all,
     version::{CONSUMER_GROUPS, KAFKA},

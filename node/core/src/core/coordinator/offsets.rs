@@ -16,7 +16,7 @@ use crate::{
     },
     failure::{Failure, Reason},
     forward::calls::Op,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::v1;
 use std::collections::BTreeMap;

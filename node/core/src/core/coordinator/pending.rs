@@ -5,7 +5,7 @@ use crate::{
     consumer_groups::{CommitOffsets, NewOffset, TopicOffsets},
     core::routing::lookup::Found,
     failure::{Failure, Subreason},
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
 };
 use imprint_proto::v1;

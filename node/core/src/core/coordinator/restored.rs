@@ -11,7 +11,7 @@ use crate::{
     consumer_groups::rewind::{self, Position, Rewind},
     core::routing::{lookup::partition_in, query::ask_each},
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::{
     ids::GroupId,
@@ -40,7 +40,6 @@ pub(super) struct Restored {
 
 impl Coordinator {
     /// Declares that this node first started on a restored directory at that time.
-    #[doc(hidden)]
     pub fn note_restore(&self, started_us: u64) {
         self.restored.started_us.get_or_init(|| started_us);
     }

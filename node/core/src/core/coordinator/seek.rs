@@ -8,7 +8,7 @@ use crate::{
     core::routing::{lookup::Found, position::check_not_future},
     failure::{Failure, Reason},
     forward::ops::PlaceState,
-    request::context::CallContext,
+    request::CallContext,
     version::RECORD_TIME_SEEK,
 };
 use imprint_proto::v1::{self, position::At};

@@ -14,7 +14,7 @@ use crate::{
         consumer::{ConsumerHeartbeat, JOIN, LEAVE, MakeShareGroup},
     },
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
     version::SHARE_GROUPS,
 };
 use imprint_proto::v1;

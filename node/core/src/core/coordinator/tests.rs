@@ -13,7 +13,7 @@ use crate::{
     controller::{Command, MoveVersion, members::RecoverFrom, mutation::Mutation},
     core::coordinator::driver,
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
     version::FIRST,
 };
 use imprint_proto::v1::{self, position::At};
@@ -51,7 +51,7 @@ async fn join(core: &Core, member: &str) -> v1::GroupAssignment {
         topics: vec!["t".into()],
         ..v1::JoinGroupRequest::default()
     };
-    core.join_group(request, &context()).await.expect("joined")
+    core.call(request, &context()).await.expect("joined")
 }
 
 fn heartbeat(member: &str, of: &v1::GroupAssignment, wait: Duration) -> v1::GroupHeartbeatRequest {
@@ -70,7 +70,7 @@ async fn beat(
     of: &v1::GroupAssignment,
 ) -> Result<v1::GroupAssignment, Failure> {
     let request = heartbeat(member, of, SESSION / 3);
-    core.group_heartbeat(request, &context()).await
+    core.call(request, &context()).await
 }
 
 fn partitions(assignment: &v1::GroupAssignment) -> Vec<u32> {
@@ -98,7 +98,7 @@ fn commit(
 
 /// The reason of one commit; empty when it was done.
 async fn committed(core: &Core, request: v1::CommitOffsetsRequest) -> String {
-    match core.commit_offsets(request, &context()).await {
+    match core.call(request, &context()).await {
         Ok(answer) => answer.results[0].reason.clone(),
         Err(failure) => failure.reason.name().to_owned(),
     }
@@ -109,10 +109,7 @@ async fn fetched(core: &Core) -> Vec<(u32, u64)> {
         group: "g".into(),
         partitions: Vec::new(),
     };
-    let answer = core
-        .fetch_offsets(request, &context())
-        .await
-        .expect("a group");
+    let answer = core.call(request, &context()).await.expect("a group");
     answer
         .offsets
         .iter()
@@ -122,9 +119,7 @@ async fn fetched(core: &Core) -> Vec<(u32, u64)> {
 
 async fn describe(core: &Core) -> v1::GroupDescription {
     let request = v1::DescribeGroupRequest { group: "g".into() };
-    core.describe_group(request, &context())
-        .await
-        .expect("a group")
+    core.call(request, &context()).await.expect("a group")
 }
 
 /// The log that holds the state of `g`.
@@ -194,7 +189,7 @@ async fn a_partition_changes_hands_once_its_owner_has_let_go() {
     let now = heartbeat("a", &told, Duration::ZERO);
     cluster
         .core(1)
-        .group_heartbeat(now, &context())
+        .call(now, &context())
         .await
         .expect("a member");
     let got = waits.await.expect("ended").expect("a member");
@@ -213,7 +208,7 @@ async fn a_partition_changes_hands_once_its_owner_has_let_go() {
 async fn commits_follow_the_convention_and_the_owner() {
     let cluster = cluster(2).await;
     let (one, other) = (cluster.core(1), cluster.core(3));
-    one.send(send(batch(10)), &context())
+    one.call(send(batch(10)), &context())
         .await
         .expect("ten messages");
     let a = join(&one, "a").await;
@@ -231,9 +226,7 @@ async fn commits_follow_the_convention_and_the_owner() {
         let found = committed(&other, commit("a", g, 0, next_offset)).await;
         assert_eq!(found, reason, "{next_offset}");
     }
-    let answer = other
-        .commit_offsets(commit("a", g, 0, 11), &context())
-        .await;
+    let answer = other.call(commit("a", g, 0, 11), &context()).await;
     let refused = &answer.expect("per partition").results[0];
     assert_eq!((refused.start_offset, refused.end_offset), (0, 10));
     assert!(
@@ -265,7 +258,7 @@ async fn commits_follow_the_convention_and_the_owner() {
         ..commit("a", g, 0, 0)
     };
     let refused = one
-        .commit_offsets(none, &context())
+        .call(none, &context())
         .await
         .expect_err("nothing to commit");
     assert_eq!(refused.field.expect("a field").0, "offsets");
@@ -274,7 +267,7 @@ async fn commits_follow_the_convention_and_the_owner() {
         partitions: Vec::new(),
     };
     let failure = one
-        .fetch_offsets(unknown, &context())
+        .call(unknown, &context())
         .await
         .expect_err("no such group");
     assert_eq!(failure.reason, Reason::GroupNotFound);
@@ -288,9 +281,7 @@ async fn silence_costs_the_share_and_a_new_coordinator_is_patient() {
     let b = join(&core, "b").await;
     let a = beat(&core, "a", &a).await.expect("a member");
     let now = heartbeat("a", &a, Duration::ZERO);
-    core.group_heartbeat(now, &context())
-        .await
-        .expect("a member");
+    core.call(now, &context()).await.expect("a member");
     let mut b = beat(&core, "b", &b).await.expect("a member");
     // `a` falls silent; shortly before its session ends, another node takes over and gives it a fresh one.
     let silent = Instant::now();
@@ -440,15 +431,13 @@ async fn a_heartbeat_that_waits_outlives_its_coordinator() {
 async fn topics_that_go_take_their_offsets_with_them() {
     let cluster = cluster(2).await;
     let core = cluster.core(1);
-    core.send(send(batch(3)), &context())
+    core.call(send(batch(3)), &context())
         .await
         .expect("messages");
     let a = join(&core, "a").await;
     assert_eq!(committed(&core, commit("a", a.generation, 0, 3)).await, "");
     let delete = v1::DeleteTopicRequest { name: "t".into() };
-    core.delete_topic(delete, &context())
-        .await
-        .expect("deleted");
+    core.call(delete, &context()).await.expect("deleted");
     let without = beat(&core, "a", &a).await.expect("a member");
     assert!(partitions(&without).is_empty());
     create(&cluster, 2, "t", 3, 3).await;
@@ -462,7 +451,7 @@ async fn topics_that_go_take_their_offsets_with_them() {
 async fn a_re_created_topic_has_no_offsets_before_the_group_learns_of_it() {
     let cluster = cluster(1).await;
     let core = cluster.core(1);
-    core.send(send(batch(3)), &context()).await.expect("sent");
+    core.call(send(batch(3)), &context()).await.expect("sent");
     let a = join(&core, "a").await;
     assert_eq!(committed(&core, commit("a", a.generation, 0, 3)).await, "");
     let log = log_of_g(&cluster);
@@ -477,10 +466,10 @@ async fn a_re_created_topic_has_no_offsets_before_the_group_learns_of_it() {
 async fn seeks_lists_and_deletes() {
     let cluster = cluster(1).await;
     let core = cluster.core(2);
-    core.send(send(batch(5)), &context())
+    core.call(send(batch(5)), &context())
         .await
         .expect("messages");
-    core.send(send(batch(5)), &context())
+    core.call(send(batch(5)), &context())
         .await
         .expect("messages");
     // From outside of the group, which this makes.
@@ -500,7 +489,7 @@ async fn seeks_lists_and_deletes() {
     ] {
         let before = fetched(&core).await;
         let answer = core
-            .seek_group(seek(at, dry_run), &context())
+            .call(seek(at, dry_run), &context())
             .await
             .expect("a group");
         let result = &answer.results[0];
@@ -526,13 +515,13 @@ async fn seeks_lists_and_deletes() {
 
     let a = join(&core, "a").await;
     let answer = core
-        .seek_group(seek(At::First(true), true), &context())
+        .call(seek(At::First(true), true), &context())
         .await
         .expect("a group");
     assert_eq!(answer.results[0].reason, "PARTITION_OWNED");
     let delete = || v1::DeleteGroupRequest { group: "g".into() };
     let refused = core
-        .delete_group(delete(), &context())
+        .call(delete(), &context())
         .await
         .expect_err("it has members");
     assert_eq!(refused.reason, Reason::GroupHasMembers);
@@ -540,12 +529,8 @@ async fn seeks_lists_and_deletes() {
         group: "g".into(),
         member_id: "a".into(),
     };
-    core.leave_group(leave.clone(), &context())
-        .await
-        .expect("left");
-    core.leave_group(leave, &context())
-        .await
-        .expect("left before");
+    core.call(leave.clone(), &context()).await.expect("left");
+    core.call(leave, &context()).await.expect("left before");
     assert_eq!(
         committed(&core, commit("a", a.generation, 0, 9)).await,
         "UNKNOWN_MEMBER"
@@ -562,7 +547,7 @@ async fn seeks_lists_and_deletes() {
             page_size: 3,
             page_token,
         };
-        let page = core.list_groups(request, &context()).await.expect("a page");
+        let page = core.call(request, &context()).await.expect("a page");
         names.extend(page.groups.into_iter().map(|group| group.group));
         page_token = page.next_page_token;
         if page_token.is_empty() {
@@ -570,13 +555,8 @@ async fn seeks_lists_and_deletes() {
         }
     }
     assert_eq!(names, ["a1", "b2", "c3", "g"]);
-    core.delete_group(delete(), &context())
-        .await
-        .expect("deleted");
-    let failure = core
-        .delete_group(delete(), &context())
-        .await
-        .expect_err("gone");
+    core.call(delete(), &context()).await.expect("deleted");
+    let failure = core.call(delete(), &context()).await.expect_err("gone");
     assert_eq!(failure.reason, Reason::GroupNotFound);
 }
 
@@ -584,7 +564,7 @@ async fn seeks_lists_and_deletes() {
 async fn a_shift_whose_answer_is_lost_moves_the_offset_once() {
     let cluster = cluster(1).await;
     let core = cluster.core(2);
-    core.send(send(batch(50)), &context()).await.unwrap();
+    core.call(send(batch(50)), &context()).await.unwrap();
     assert_eq!(committed(&core, commit("", 0, 0, 5)).await, "");
     log_of_g(&cluster).set_leader(Some(3));
     cluster.lose_answers_of.lock().insert(3);
@@ -594,7 +574,7 @@ async fn a_shift_whose_answer_is_lost_moves_the_offset_once() {
         shift: Some(1),
         ..v1::SeekGroupRequest::default()
     };
-    core.seek_group(shift, &context()).await.unwrap_err();
+    core.call(shift, &context()).await.unwrap_err();
     cluster.lose_answers_of.lock().clear();
     assert_eq!(fetched(&core).await, [(0, 6)]);
 }
@@ -611,7 +591,7 @@ async fn clients_leave_the_groups_topic_alone() {
                 include_internal,
                 ..v1::ListTopicsRequest::default()
             };
-            let answer = core.list_topics(request, &context()).await.expect("topics");
+            let answer = core.call(request, &context()).await.expect("topics");
             answer
                 .topics
                 .into_iter()
@@ -625,22 +605,17 @@ async fn clients_leave_the_groups_topic_alone() {
         topic: GROUPS_TOPIC.into(),
         ..send(batch(1))
     };
-    let refused = core.send(request, &context()).await.expect_err("internal");
+    let refused = core.call(request, &context()).await.expect_err("internal");
     assert_eq!(refused.reason, Reason::InternalTopic);
     let name = GROUPS_TOPIC.to_owned();
-    let refused = core
-        .delete_topic(v1::DeleteTopicRequest { name }, &context())
-        .await;
+    let refused = core.call(v1::DeleteTopicRequest { name }, &context()).await;
     assert_eq!(refused.expect_err("internal").reason, Reason::InternalTopic);
     let request = v1::CreateTopicRequest {
         name: GROUPS_TOPIC.into(),
         partitions: 1,
         ..v1::CreateTopicRequest::default()
     };
-    let refused = core
-        .create_topic(request, &context())
-        .await
-        .expect_err("no name");
+    let refused = core.call(request, &context()).await.expect_err("no name");
     assert_eq!(refused.reason, Reason::InvalidArgument);
 }
 
@@ -655,7 +630,7 @@ async fn without_the_feature_there_are_no_groups() {
         topics: vec!["t".into()],
         ..v1::JoinGroupRequest::default()
     };
-    let refused = cluster.core(1).join_group(request, &context()).await;
+    let refused = cluster.core(1).call(request, &context()).await;
     assert_eq!(
         refused.expect_err("inactive").reason,
         Reason::FeatureInactive

@@ -1,8 +1,8 @@
 //! The entries of this node's quarantine that stay until an operator removes them.
 
 use imprint_raft::{
+    datadir::quarantine::{Kept, Quarantine},
     disk::{Io, offloaded},
-    quarantine::{Kept, Quarantine},
 };
 use parking_lot::Mutex;
 use std::{

@@ -3,12 +3,15 @@
 use crate::backend::*;
 use async_trait::async_trait;
 use bytes::Bytes;
+use imprint_proto::{batch::Ticket, v1::AbortedTransaction};
 use imprint_proto::{
     batch::{AdmittedBatch, StampedBatch},
     ids::{NodeId, ReplicaId},
 };
 use imprint_raft::{consensus::Machine, journal::LogPos};
+use imprint_raft::{journal::StampedRead, throttle::Throttle};
 use parking_lot::Mutex;
+use std::ops::Range;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -346,7 +349,7 @@ impl Replica for FakeReplica {
         offset: u64,
         below: u64,
         max_bytes: u64,
-    ) -> Result<ReadBatches, ReadError> {
+    ) -> Result<StampedRead, ReadError> {
         if self.group.state.lock().hanging.contains(&self.node) {
             std::future::pending::<()>().await;
         }
@@ -358,9 +361,10 @@ impl Replica for FakeReplica {
         if state.damaged.contains(&self.node) {
             return Err(ReadError::Corrupt(format!("offset {offset}")));
         }
-        let mut read = ReadBatches {
+        let mut read = StampedRead {
             next_offset: offset,
-            ..ReadBatches::default()
+            batches: Vec::new(),
+            epochs: Vec::new(),
         };
         let mut bytes = 0;
         for batch in &state.batches {
@@ -368,7 +372,7 @@ impl Replica for FakeReplica {
             if wanted && (bytes == 0 || bytes + batch.len() <= max_bytes) {
                 bytes += batch.len();
                 read.next_offset = batch.next_offset();
-                read.pieces.push(batch.to_contiguous());
+                read.batches.push(batch.clone());
             }
         }
         read.epochs = vec![(state.epoch, offset)];
@@ -453,7 +457,7 @@ impl Replica for FakeReplica {
         Ok(())
     }
 
-    async fn digest(&self, upto: u64) -> Result<LogDigest, ReadError> {
+    async fn digest(&self, upto: u64, _: Arc<dyn Throttle>) -> Result<LogDigest, ReadError> {
         let state = self.group.state.lock();
         let below = state.batches.iter().filter(|b| b.next_offset() <= upto);
         let bytes: Vec<u8> = below.flat_map(|b| b.to_contiguous().to_vec()).collect();
@@ -496,6 +500,102 @@ impl Replica for FakeReplica {
     fn voter_nodes(&self) -> Vec<NodeId> {
         let state = self.group.state.lock();
         state.commits.keys().map(|node| NodeId(*node)).collect()
+    }
+
+    fn tail_batches(&self, _offsets: Range<u64>, _max_bytes: u64) -> Option<StampedRead> {
+        None
+    }
+
+    fn try_batches(&self, _offsets: Range<u64>, _max_bytes: u64) -> Option<StampedRead> {
+        None
+    }
+
+    async fn batches_at_most(
+        &self,
+        offsets: Range<u64>,
+        max_bytes: u64,
+    ) -> Result<Result<StampedRead, u64>, ReadError> {
+        self.read(offsets.start, offsets.end, max_bytes)
+            .await
+            .map(Ok)
+    }
+
+    async fn step_by_record_time(
+        &self,
+        _offsets: Range<u64>,
+        _target_ms: Option<i64>,
+        _max_bytes: u64,
+    ) -> Option<imprint_raft::journal::TimeStep> {
+        None
+    }
+
+    fn oldest_segments(&self, offset: u64, max: usize) -> (Vec<SegmentSummary>, u64) {
+        let mut listed = self.segments();
+        listed.retain(|segment| segment.end_offset > offset);
+        let rest = listed.drain(max.min(listed.len())..);
+        let bytes = rest.map(|segment| segment.bytes).sum();
+        (listed, bytes)
+    }
+
+    fn has_transactions(&self) -> bool {
+        false
+    }
+
+    fn stable_offset(&self, commit: u64) -> Option<u64> {
+        Some(commit)
+    }
+
+    async fn aborted(&self, _offsets: Range<u64>) -> Result<Vec<AbortedTransaction>, ReadError> {
+        Ok(Vec::new())
+    }
+
+    fn ticket_for(&self, _batch: &AdmittedBatch) -> Option<Ticket> {
+        None
+    }
+
+    fn ticket_holds(&self, _producer_id: u64, _ticket: Ticket) -> bool {
+        false
+    }
+
+    fn has_open_transaction(&self, _stamp: imprint_proto::batch::ProducerStamp) -> bool {
+        false
+    }
+
+    fn producer_states(&self) -> Vec<imprint_raft::journal::ProducerState> {
+        Vec::new()
+    }
+
+    fn open_transactions(&self) -> Option<(usize, usize)> {
+        None
+    }
+
+    fn producers_evicted(&self) -> u64 {
+        0
+    }
+
+    async fn limit_producers(
+        &self,
+        _max: std::num::NonZeroU32,
+        _deadline: Instant,
+    ) -> Result<(), ProposeError> {
+        Ok(())
+    }
+
+    async fn forget_producers(&self, _end: u64, _deadline: Instant) -> Result<(), ProposeError> {
+        Ok(())
+    }
+
+    fn knows_producer(&self, producer_id: u64) -> bool {
+        let states = self.producer_states();
+        states.iter().any(|state| state.producer_id == producer_id)
+    }
+
+    fn replication_progress(&self) -> ReplicationProgress {
+        ReplicationProgress::default()
+    }
+
+    fn history(&self) -> Option<&dyn History> {
+        None
     }
 }
 

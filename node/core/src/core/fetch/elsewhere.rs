@@ -2,10 +2,9 @@
 
 use super::{Fetch, poll::PolledBatches};
 use crate::{
-    core::forwarded,
-    core::routing::lookup::Found,
+    core::{forwarded, routing::lookup::Found},
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::{
     batch::{StampedBatch, batches_in},

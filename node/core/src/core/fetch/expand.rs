@@ -12,7 +12,7 @@ use super::{
     stored::byte_count,
 };
 use crate::{
-    backend::{ReadBatches, Replica},
+    backend::Replica,
     failure::{Failure, Reason},
     permits::Permit,
 };
@@ -121,9 +121,7 @@ impl Fetch {
                 .wait_for_budget(budget.take_for_work_when_free(memory))
                 .await?;
             let again = replica.read(offset, below, want.max_bytes).await;
-            read = again
-                .and_then(ReadBatches::parse)
-                .map_err(|error| failed_read(error, replica, offset))?;
+            read = again.map_err(|error| failed_read(error, replica, offset))?;
             plan = match Plan::of(&read, want)? {
                 Some(plan) => plan,
                 None => {

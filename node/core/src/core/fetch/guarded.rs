@@ -6,7 +6,7 @@ use super::{Fetch, poll::Polled};
 use crate::{
     core::access::{Direction, rules::to_poll},
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::v1;
 use std::time::Duration;

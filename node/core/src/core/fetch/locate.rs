@@ -12,7 +12,7 @@ use crate::{
     },
     failure::{Failure, Reason},
     forward::ops::PlaceState,
-    request::context::CallContext,
+    request::CallContext,
 };
 use futures_util::future::BoxFuture;
 use imprint_proto::{

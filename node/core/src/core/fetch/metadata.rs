@@ -9,7 +9,7 @@ use crate::{
         routing::lookup::{Found, partition_in},
     },
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
 };
 use parking_lot::Mutex;
 use std::time::Duration;

@@ -23,7 +23,7 @@ use crate::{
     core::{Found, Hosted, access::Direction},
     failure::{Failure, Reason, Subreason},
     permits::{Budget, Permit},
-    request::context::CallContext,
+    request::CallContext,
     turns::TURN_BYTES,
 };
 use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};

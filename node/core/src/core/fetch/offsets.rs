@@ -3,15 +3,17 @@
 use super::Fetch;
 use crate::{
     backend::Replica,
-    core::forwarded,
-    core::routing::{
-        leader::{Effect, linearize_failure, read_failure_at},
-        lookup::Found,
-        query::QUESTIONS_AT_A_TIME,
+    core::{
+        forwarded,
+        routing::{
+            leader::{Effect, linearize_failure, read_failure_at},
+            lookup::Found,
+            query::QUESTIONS_AT_A_TIME,
+        },
     },
     failure::{Failure, Reason},
     forward::calls::Op,
-    request::context::CallContext,
+    request::CallContext,
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
 use imprint_proto::{

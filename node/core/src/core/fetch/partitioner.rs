@@ -13,7 +13,7 @@ use crate::{
     },
     core::ask_each,
     failure::{Failure, Subreason},
-    request::context::CallContext,
+    request::CallContext,
     support::{btree, list::abridged, suggest::suggest},
     version::TOPIC_PARTITIONER,
 };

@@ -31,7 +31,7 @@ use crate::{
     failure::{Failure, Reason},
     forward::calls::Op,
     permits::Permit,
-    request::context::CallContext,
+    request::CallContext,
 };
 use bytes::{Bytes, BytesMut};
 use imprint_proto::{batch::StampedBatch, ids::NodeId, v1};

@@ -5,7 +5,7 @@ use crate::{
     core::streams::{Answers, Items},
     failure::Failure,
     metrics::StreamKind,
-    request::context::Caller,
+    request::Caller,
 };
 use futures_util::{Stream, StreamExt, stream::FuturesUnordered};
 use imprint_proto::v1;

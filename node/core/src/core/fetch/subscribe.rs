@@ -11,7 +11,7 @@ use crate::{
     },
     failure::Failure,
     metrics::StreamKind,
-    request::context::Caller,
+    request::Caller,
 };
 use imprint_proto::v1::{self, position::At};
 use std::{sync::Arc, time::Duration};

@@ -3,7 +3,7 @@
 use super::Fetch;
 use crate::{
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_client::KEY_HEADER;
 use imprint_proto::{

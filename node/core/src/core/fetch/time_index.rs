@@ -12,7 +12,7 @@ use crate::{
     core::Hosted,
     failure::{Failure, Reason},
     permits::Permit,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::{
     batch::{PackedError, StampedBatch},

@@ -9,7 +9,7 @@ use crate::{
             survey::REPORT_TIMEOUT,
         },
     },
-    request::context::CallContext,
+    request::CallContext,
     support::{btree, fan_out::join_all},
 };
 use imprint_proto::ids::{GroupId, NodeId};
@@ -71,7 +71,6 @@ impl Core {
     }
 
     /// Asks every live node. Works without a controller leader, and wakes no Raft group.
-    #[doc(hidden)]
     pub async fn snapshot(&self, context: &CallContext) -> Snapshot {
         let state = self.controller();
         let alive = state.nodes.keys().filter(|node| self.node.reaches(**node));

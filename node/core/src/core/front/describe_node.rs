@@ -6,14 +6,13 @@ use crate::{
     controller::cluster_settings::Source,
     core::{Core, forwarded},
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::{ids::NodeId, v1};
 
 const MAX_METRICS_BYTES: usize = 8 << 20;
 
 impl Core {
-    #[doc(hidden)]
     pub async fn describe_node(
         &self,
         request: v1::DescribeNodeRequest,

@@ -4,7 +4,7 @@ use crate::{
     access::{Resource, Right},
     core::{Core, admin::to_wire},
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_client::Partitioner;
 use imprint_proto::v1;

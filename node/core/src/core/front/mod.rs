@@ -18,7 +18,7 @@ use crate::{
     failure::Failure,
     metrics::Metrics,
     permits::Budget,
-    request::context::{CallContext, Caller},
+    request::{CallContext, Caller},
 };
 use imprint_proto::{
     ids::{GroupId, NodeId},
@@ -29,7 +29,6 @@ use tokio::sync::watch;
 
 impl Core {
     /// Reads batches under the caller's rights and quota, and leaves them in the buffers that they were read into.
-    #[doc(hidden)]
     pub async fn poll_for_client(
         &self,
         request: v1::PollRequest,
@@ -50,7 +49,6 @@ impl Core {
     }
 
     /// Each poll of the subscription checks the caller's rights.
-    #[doc(hidden)]
     pub fn open_subscription(
         &self,
         request: v1::SubscribeRequest,
@@ -114,7 +112,6 @@ impl Core {
     }
 
     /// Changes the configs of groups or brokers, under the caller's rights.
-    #[doc(hidden)]
     pub async fn change_configs(
         &self,
         change: ChangeConfigs,
@@ -124,7 +121,6 @@ impl Core {
     }
 
     /// Whether [`Core::change_configs`] would succeed.
-    #[doc(hidden)]
     pub async fn validate_configs(
         &self,
         change: ChangeConfigs,
@@ -134,7 +130,6 @@ impl Core {
     }
 
     /// A batch of one message, for a `SendRequest`.
-    #[doc(hidden)]
     pub fn batch_of(&self, message: super::Draft<'_>) -> Result<bytes::Bytes, Failure> {
         self.produce.build([message])
     }
@@ -181,7 +176,6 @@ impl Core {
     }
 
     /// Turns true when the node stops.
-    #[doc(hidden)]
     pub fn stopping(&self) -> watch::Receiver<bool> {
         self.node.stopping()
     }
@@ -196,7 +190,6 @@ impl Core {
     }
 
     /// Drops the cached state of a deleted partition.
-    #[doc(hidden)]
     pub fn forget(&self, group: GroupId) {
         self.produce.budgets.forget(group.0);
         self.fetch.times.forget(group);
@@ -229,12 +222,10 @@ impl Core {
         self.fetch.read_budget.largest_excess()
     }
 
-    #[doc(hidden)]
     pub fn lent_budget(&self) -> Arc<Budget> {
         Arc::clone(&self.fetch.lent_budget)
     }
 
-    #[doc(hidden)]
     pub fn backups(&self) -> Backups<'_> {
         Backups {
             node: &self.node,

@@ -8,7 +8,7 @@ use crate::{
     },
     core::{Core, queues::moved_keys::Grower},
     failure::{Failure, Subreason},
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::v1;
 

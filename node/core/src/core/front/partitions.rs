@@ -11,14 +11,13 @@ use crate::{
     failure::{Failure, Reason},
     forward::ops::ReplicaState,
     permits::Budget,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::{ids::NodeId, v1};
 use std::sync::{Arc, atomic::Ordering};
 
 impl Core {
     /// A partition of a user's topic. A leader always knows its topic, so the controller is asked only after a start.
-    #[doc(hidden)]
     pub async fn user_partition(
         &self,
         topic: &str,
@@ -34,14 +33,12 @@ impl Core {
         Box::pin(self.router.find(topic, index, context)).await
     }
 
-    #[doc(hidden)]
     pub fn hosted(&self, found: Found) -> Result<Hosted, Failure> {
         let replica = self.node.open_replica(found.group())?;
         Ok(Hosted { found, replica })
     }
 
     /// As [`crate::core::fetch::Fetch::batch_timestamp`].
-    #[doc(hidden)]
     pub async fn batch_timestamp(
         &self,
         hosted: &Hosted,
@@ -55,13 +52,11 @@ impl Core {
     }
 
     /// Whether this node has caught up with the controller since it started.
-    #[doc(hidden)]
     pub fn knows_topics(&self) -> bool {
         self.router.knows_topics.load(Ordering::Acquire)
     }
 
     /// Waits until this node knows every topic that exists now.
-    #[doc(hidden)]
     pub async fn refresh_topics(&self, context: &CallContext) -> Result<(), Failure> {
         let refresh = Box::pin(self.router.catch_up_with_controller(context));
         let refreshed = tokio::time::timeout_at(context.deadline, refresh).await;
@@ -73,13 +68,11 @@ impl Core {
         })
     }
 
-    #[doc(hidden)]
     pub fn known_controller_leader(&self) -> Option<NodeId> {
         self.node.replica(CONTROLLER)?.leader()
     }
 
     /// The state of a replica on any node. Asking does not wake an idle Raft group.
-    #[doc(hidden)]
     pub async fn replica_state(
         &self,
         found: &Found,
@@ -90,14 +83,12 @@ impl Core {
     }
 
     /// Whether the replica lacks `offset`, and is not getting the records that another node may have.
-    #[doc(hidden)]
     pub fn would_wait_in_vain(&self, Hosted { found, replica }: &Hosted, offset: u64) -> bool {
         let ahead = || self.node.node_ahead_of(replica.as_ref(), &found.nodes());
         !replica.is_leader() && offset >= replica.offsets().commit && ahead().is_some()
     }
 
     /// A follower in `rack` that has `offset` and that the client can reach, if this is a leader in another rack.
-    #[doc(hidden)]
     pub async fn follower_in_rack(
         &self,
         hosted: &Hosted,
@@ -128,13 +119,11 @@ impl Core {
     }
 
     /// Starts a read of several partitions.
-    #[doc(hidden)]
     pub async fn read_many(&self, limits: ReadLimits, context: &CallContext) -> MultiRead<'_> {
         self.fetch.read_many(limits, context).await
     }
 
     /// Finds an offset that is visible at this isolation level. It is current if the caller has confirmed the replica's leadership.
-    #[doc(hidden)]
     pub async fn locate(
         &self,
         hosted: &Hosted,
@@ -150,13 +139,11 @@ impl Core {
     }
 
     /// Bounds the bytes that are being read or sent to clients.
-    #[doc(hidden)]
     pub fn read_budget(&self) -> &Arc<Budget> {
         &self.fetch.read_budget
     }
 
     /// The write path of one connection.
-    #[doc(hidden)]
     pub fn pipeline(&self) -> Pipeline {
         Pipeline::new(Arc::clone(&self.produce))
     }

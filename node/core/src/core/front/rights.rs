@@ -4,13 +4,12 @@ use crate::{
     access::{Resource, Right},
     core::Core,
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::v1;
 
 impl Core {
     /// Refuses a caller who lacks the right. Without authentication a caller has every right that no ACL denies.
-    #[doc(hidden)]
     pub fn authorize(
         &self,
         context: &CallContext,
@@ -21,13 +20,11 @@ impl Core {
     }
 
     /// As [`Core::authorize`], for filtering lists: nothing is logged.
-    #[doc(hidden)]
     pub fn may(&self, context: &CallContext, right: Right, resource: Resource<'_>) -> bool {
         self.node.access.may(context, right, resource)
     }
 
     /// The status as this caller may see it. Every user gets what a client needs to find the nodes.
-    #[doc(hidden)]
     pub fn status_for(&self, context: &CallContext) -> v1::GetStatusResponse {
         let status = self.status(&context.listener);
         if self.may(context, Right::Describe, Resource::Cluster) {

@@ -5,7 +5,7 @@ use crate::{
     access::{Resource, Right},
     core::{Core, Items, PolledOne, access::Direction, local::LocalNode},
     failure::Failure,
-    request::context::{CallContext, Caller},
+    request::{CallContext, Caller},
 };
 use futures_util::{
     StreamExt,
@@ -20,7 +20,6 @@ const REPORT_EVERY: Duration = Duration::from_secs(1);
 
 impl Core {
     /// A `SendStream` that ends when its user may not write to its topic, and is slowed to the user's quota.
-    #[doc(hidden)]
     pub fn open_send_stream(
         &self,
         requests: Items<v1::SendStreamRequest>,
@@ -44,7 +43,6 @@ impl Core {
     }
 
     /// A `PollStream` that ends with its login. Each poll checks its own topic.
-    #[doc(hidden)]
     pub fn open_poll_stream(
         &self,
         requests: Items<v1::PollStreamRequest>,

@@ -13,7 +13,7 @@ use crate::{
         queues::moved_keys::Grower,
     },
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::v1;
 use std::{sync::Arc, time::Duration};
@@ -23,7 +23,6 @@ const LEADERS_WITHIN: Duration = Duration::from_secs(5);
 
 impl Core {
     /// As the call `CreateTopic`, but returns when the topic is committed. Assignments override the request's two counts.
-    #[doc(hidden)]
     pub async fn commit_topic(
         &self,
         request: v1::CreateTopicRequest,
@@ -42,7 +41,6 @@ impl Core {
     }
 
     /// The same for the call `AddPartitions`.
-    #[doc(hidden)]
     pub async fn commit_partitions(
         &self,
         request: v1::AddPartitionsRequest,
@@ -62,7 +60,6 @@ impl Core {
     }
 
     /// Waits briefly until the partitions have leaders. One without a live majority holds up nothing.
-    #[doc(hidden)]
     pub async fn await_leaders(&self, topics: &[Arc<TopicRecord>], context: &CallContext) {
         let (context, state) = (context.within(LEADERS_WITHIN), self.controller());
         for topic in topics {
@@ -75,8 +72,7 @@ impl Core {
         }
     }
 
-    /// Whether [`Core::update_topic`] would succeed, and the settings after it.
-    #[doc(hidden)]
+    /// Whether the update would succeed, and the settings after it.
     pub async fn check_update_topic(
         &self,
         request: v1::UpdateTopicRequest,
@@ -88,7 +84,6 @@ impl Core {
     }
 
     /// As the call `DeleteTopic`, but never deletes a later topic of the same name.
-    #[doc(hidden)]
     pub async fn delete_topic_by_id(
         &self,
         topic: &TopicRecord,

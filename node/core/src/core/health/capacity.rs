@@ -15,7 +15,7 @@ use crate::{
     core::{coordinator::driver::changed_topics, local::LocalNode, routing::lookup::partitions_of},
     metrics::StreamKind,
     queues::QueuesState,
-    request::context::CallContext,
+    request::CallContext,
     schemas::{MAX_STATE_BYTES, SchemasState},
     transactions::TransactionsState,
 };

@@ -6,7 +6,7 @@ use crate::{
         ControllerState, TopicRecord, default_replication::FactorOrigin, moves::StartMoves,
     },
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
 };
 use std::time::Duration;
 

@@ -28,7 +28,7 @@ use crate::{
         roster::MIN_THROTTLE,
     },
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
     version::{DEFAULT_REPLICATION, FORMER_REPLICATION, MEMBERSHIP},
 };

@@ -8,7 +8,7 @@ use crate::{
     },
     core::Found,
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
 };
 use std::time::Duration;
 

@@ -16,7 +16,7 @@ use crate::{
     },
     failure::{Failure, Subreason},
     forward::calls::Op,
-    request::context::CallContext,
+    request::CallContext,
     retention::format::size,
 };
 use futures_util::{StreamExt, stream};

@@ -5,7 +5,7 @@ use crate::{
     controller::{ControllerState, moves::Targets},
     core::forwarded,
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     support::{btree, fan_out::join_all},
 };
 use imprint_proto::{ids::NodeId, v1};

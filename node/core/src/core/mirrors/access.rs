@@ -5,7 +5,7 @@ use crate::{
     access::{bindings::Binding, rights::AclRecord, users::Users},
     controller::{mirrors::links::ImportUsers, users::ChangeAcls},
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_mirror::Access;
 use imprint_proto::{envelope, v1};

@@ -17,7 +17,7 @@ use crate::{
         settings,
     },
     failure::{Failure, Subreason},
-    request::context::CallContext,
+    request::CallContext,
     tiering::NO_BUCKET,
     version::{LINK_DEFAULTS, MIRROR_SAFEGUARDS},
 };

@@ -11,16 +11,23 @@ use super::{
 };
 use crate::{
     backend::{Lane, Replica},
-    controller::mirrors::{
-        LinkSpec, MirrorRecord,
-        topics::{MirrorName, NoteGap},
+    controller::{
+        ControllerState,
+        mirrors::{
+            LinkSpec, MirrorRecord,
+            topics::{MirrorName, NoteGap},
+        },
+        protection::is_protected,
     },
-    controller::{ControllerState, protection::is_protected},
-    core::routing::{
-        leader::{confirm_leader, propose_failure, read_failure, transaction_failure},
-        lookup::Found,
+    core::{
+        disk_guard::Allowance,
+        duties::Deletion,
+        local::mirror_board::Slot,
+        routing::{
+            leader::{confirm_leader, propose_failure, read_failure},
+            lookup::Found,
+        },
     },
-    core::{disk_guard::Allowance, duties::Deletion, local::mirror_board::Slot},
     failure::{Failure, Reason},
     permits::{Permit, Wanted},
 };
@@ -28,7 +35,7 @@ use imprint_mirror::{
     Comparison, Converted, Fetched, MAX_GAP, Pace, ReadError, Reader, Target, convert,
 };
 use imprint_proto::{
-    batch::{AdmittedBatch, StampedBatch, batches_in},
+    batch::{AdmittedBatch, StampedBatch},
     compaction::empty_batches,
     pacing::Backoff,
 };
@@ -276,7 +283,7 @@ impl Copier<'_> {
             let mut result = Ok(());
             for batch in &pending.batches {
                 match pipeline
-                    .append(
+                    .submit(
                         AdmittedBatch::copied(batch, partition_id),
                         Some(batch.base_offset()),
                         deadline,
@@ -291,10 +298,7 @@ impl Copier<'_> {
                 }
             }
             for outcome in outcomes {
-                let appended = outcome
-                    .await
-                    .map_err(propose_failure)
-                    .and_then(|appended| appended.map_err(transaction_failure));
+                let appended = outcome.await.map_err(propose_failure);
                 result = result.and(appended.map(drop));
             }
             result?;
@@ -663,8 +667,8 @@ impl Copier<'_> {
                 .read(end - 1, end, 1)
                 .await
                 .map_err(|error| read_failure(self.replica, error))?;
-            let batches = batches_in(&read.pieces).map_err(Failure::internal)?;
-            let batch = batches
+            let batch = read
+                .batches
                 .first()
                 .ok_or_else(|| Failure::internal("the mirror's last batch can't be read"))?;
             end = batch.base_offset().max(start);

@@ -26,7 +26,7 @@ use crate::{
     },
     core::ask_each,
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
     version::SOURCE_GROUPS,
 };
 use imprint_mirror::{GroupOffset, SourceGroup};

@@ -5,7 +5,7 @@ use crate::{
     controller::{ControllerState, mirrors::topics::MirrorName},
     failure::Failure,
     queues::Queue,
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
     version::SOURCE_GROUPS,
 };

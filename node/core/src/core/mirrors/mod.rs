@@ -64,7 +64,7 @@ use crate::{
     },
     failure::Failure,
     permits::Budget,
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
     version::{MIRROR_SAFEGUARDS, MIRRORING},
 };

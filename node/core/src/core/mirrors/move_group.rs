@@ -15,7 +15,7 @@ use crate::{
         mirrors::{refused, topics::MirrorName},
     },
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
 };
 use imprint_mirror::SourceGroup;

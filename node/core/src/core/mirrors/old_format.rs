@@ -8,7 +8,7 @@ use crate::{
     },
     core::{Found, all_partitions, ask_each},
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_mirror::{Fetched, Pace, ReadError, Reader, SourceError};
 use std::time::Duration;

@@ -9,7 +9,7 @@ use super::{
     sync::{HIDDEN_TOPICS, OffsetRanges, SkippedTopics, first_offsets, with_deadline},
     verdict::left_out,
 };
-use crate::{controller::mirrors::LinkRecord, request::context::CallContext, support::btree};
+use crate::{controller::mirrors::LinkRecord, request::CallContext, support::btree};
 use futures_util::{FutureExt, StreamExt, stream};
 use imprint_mirror::{
     Configs, Converted, GroupQuery, SourceGroup, SourceKind, SourcePartition, SourceTopic, Survey,

@@ -17,7 +17,7 @@ use crate::{
     },
     core::ask_each,
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
 };
 use imprint_proto::v1::{self, preview_switch_request};

@@ -11,7 +11,7 @@ use crate::{
     },
     core::{ask_each, forwarded, routing::query::questions},
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::v1;
 use std::time::Duration;

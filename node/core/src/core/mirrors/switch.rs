@@ -29,7 +29,7 @@ use crate::{
         },
     },
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::{envelope, ids::GroupId, v1};
 use imprint_raft::planted::Bug;

@@ -16,7 +16,7 @@ use crate::{
     },
     failure::Failure,
     file_limit,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_mirror::{
     Configs, RECREATED, SourceError, SourcePartition, SourceTopic, Survey, Wanted,

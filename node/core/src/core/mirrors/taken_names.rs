@@ -4,7 +4,7 @@ use crate::{
     access::{Resource, Right},
     core::local::LocalNode,
     failure::{Failure, Subreason},
-    request::context::CallContext,
+    request::CallContext,
     support::suggest::suggest,
     version::LINK_DEFAULTS,
 };

@@ -21,7 +21,7 @@ use crate::{
     },
     core::ask_each,
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     support::list::abridged,
 };
 use imprint_mirror::{OpenTransaction, ReadError, SourceError};

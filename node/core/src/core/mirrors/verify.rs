@@ -24,7 +24,7 @@ use crate::{
     },
     failure::{Failure, Reason},
     forward::calls::Op,
-    request::context::CallContext,
+    request::CallContext,
 };
 use futures_util::{StreamExt, stream};
 use imprint_mirror::{Comparison, Difference};

@@ -4,7 +4,7 @@ use super::{MirrorReport, Mirrors, sync::HIDDEN_TOPICS};
 use crate::{
     access::{Resource, Right},
     controller::ControllerState,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::v1;
 

@@ -6,7 +6,7 @@ use super::{
     Operations,
     survey::{LedGroup, Survey},
 };
-use crate::{controller::TopicRecord, request::context::CallContext};
+use crate::{controller::TopicRecord, request::CallContext};
 use imprint_proto::{envelope, ids::NodeId};
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -6,7 +6,7 @@ use super::Operations;
 use crate::{
     core::{forwarded, routing::leader::Effect},
     failure::{Failure, Reason, Subreason},
-    request::context::CallContext,
+    request::CallContext,
     support::fan_out::join_all,
 };
 use imprint_proto::{

@@ -8,7 +8,7 @@ use crate::{
     },
     failure::{Failure, Reason, Subreason},
     forward::{calls::Op, ops::ReplicaState},
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
 };
 use imprint_proto::ids::NodeId;

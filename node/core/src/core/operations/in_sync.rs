@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     core::{Found, forwarded},
-    request::context::CallContext,
+    request::CallContext,
     version::KAFKA_PARITY,
 };
 use imprint_proto::ids::NodeId;

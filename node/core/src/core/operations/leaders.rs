@@ -12,7 +12,7 @@ use crate::{
         routing::{leader::Effect, lookup::Found},
     },
     failure::{Failure, Reason, Subreason},
-    request::context::CallContext,
+    request::CallContext,
     support::{btree, fan_out::join_all},
 };
 use imprint_proto::{

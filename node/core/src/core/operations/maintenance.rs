@@ -8,7 +8,7 @@ use crate::{
     controller::{maintenance::SetDrained, placement::nodes_of},
     core::CONTROLLER,
     failure::{Failure, Subreason},
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
     tls::unusable_files,
     version::PLACEMENT,

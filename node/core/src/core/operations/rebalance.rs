@@ -5,7 +5,7 @@ use super::{
     even::{Item, even_out},
     survey::Survey,
 };
-use crate::{failure::Failure, request::context::CallContext};
+use crate::{failure::Failure, request::CallContext};
 use imprint_proto::v1;
 
 /// Moves in one plan, so that it fits one command of the controller.

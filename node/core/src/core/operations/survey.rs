@@ -7,7 +7,7 @@ use crate::{
     controller::{ControllerState, redundancy},
     core::forwarded,
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     support::fan_out::join_all,
     tls::{NodeTls, expired_certificate},
 };

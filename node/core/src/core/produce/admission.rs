@@ -15,7 +15,7 @@ use crate::{
     },
     failure::{Failure, Reason},
     permits::{AppendPermit, Wanted},
-    request::context::CallContext,
+    request::CallContext,
     version::PACKED_BATCHES,
 };
 use bytes::Bytes;

@@ -9,20 +9,17 @@
 
 use super::Produce;
 use crate::{
-    backend::{Appended, Lane, ProducerRefusal, ProposeError, Proposed, Replica},
+    backend::{Lane, Outcome, ProducerRefusal, ProposeError, Proposed, Replica},
     controller::ControllerState,
-    core::Confirmation,
-    core::routing::{
-        leader::{propose_failure, transaction_failure},
-        lookup::Found,
-        query::questions,
+    core::{
+        Confirmation,
+        routing::{leader::propose_failure, lookup::Found, query::questions},
     },
     failure::{Failure, Reason},
     metrics::Metrics,
-    request::context::CallContext,
+    request::CallContext,
     version::{CAPACITY, IDEMPOTENT_PRODUCERS},
 };
-use futures_util::future::BoxFuture;
 use imprint_proto::{
     batch::{AdmittedBatch, PRODUCER_HEADER_KEY},
     v1,
@@ -63,7 +60,7 @@ impl From<Failure> for NotAppended {
 
 /// A batch in flight.
 pub(super) struct Pending {
-    outcome: BoxFuture<'static, Appended>,
+    outcome: Outcome,
     metrics: Arc<Metrics>,
     topic_id: u64,
     bytes: u64,
@@ -91,15 +88,15 @@ impl Produce {
         let (bytes, messages) = (batch.batch_length(), batch.span());
         let (expected, deadline) = (target.expected_offset, context.deadline);
         let proposed_at = Instant::now();
-        let outcome: BoxFuture<'static, Appended> = match target.lane {
+        let outcome: Outcome = match target.lane {
             Some(lane) => {
-                let submitted = lane.append(batch, expected, deadline).await;
+                let submitted = lane.submit(batch, expected, deadline).await;
                 submitted.map_err(|error| NotAppended {
                     failure: append_failure(metrics, error),
                     by_lane: true,
                 })?
             }
-            None => Box::pin(async move { replica.append(batch, expected, deadline).await }),
+            None => Box::pin(async move { replica.propose(batch, expected, deadline).await }),
         };
         Ok(Pending {
             outcome,
@@ -206,8 +203,7 @@ impl Pending {
     pub async fn outcome(self) -> Result<Proposed, Failure> {
         let metrics = &self.metrics;
         let outcome = self.outcome.await;
-        let appended = outcome.map_err(|error| append_failure(metrics, error))?;
-        let proposed = appended.map_err(transaction_failure)?;
+        let proposed = outcome.map_err(|error| append_failure(metrics, error))?;
         if proposed.duplicate {
             metrics.repeated();
         } else {

@@ -15,7 +15,7 @@ use crate::{
     core::{Confirmation, Confirmations, routing::lookup::Found},
     failure::Failure,
     permits::AppendPermit,
-    request::context::CallContext,
+    request::CallContext,
     transactions::ProducerEpoch,
 };
 use bytes::Bytes;

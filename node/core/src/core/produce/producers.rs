@@ -5,7 +5,7 @@ use crate::{
     controller::{Command, NameProducer, ProducerGrant, Verdict},
     core::control::refusal,
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
     version::IDEMPOTENT_PRODUCERS,
 };
 use imprint_proto::{

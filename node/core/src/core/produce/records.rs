@@ -17,7 +17,7 @@ use crate::{
     core::{access::Direction, batch_size::SizeLimit, routing::lookup::Found},
     failure::{Failure, Reason},
     permits::AppendPermit,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::{
     batch::AdmittedBatch,

@@ -26,7 +26,7 @@ use crate::{
     failure::{Failure, Reason},
     metrics::StreamKind,
     permits::{AppendPermit, Budget, Permit},
-    request::context::{CallContext, Caller},
+    request::{CallContext, Caller},
 };
 use futures_util::{Stream, StreamExt};
 use imprint_proto::v1::{self, send_stream_response::Kind};

@@ -3,7 +3,7 @@
 use super::Produce;
 use crate::{
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
 };
 use bytes::Bytes;
 use imprint_client::{KEY_HEADER, NewMessage};

@@ -13,14 +13,16 @@ use super::{
 };
 use crate::{
     backend::Replica,
-    core::forwarded,
-    core::routing::{
-        leader::Effect,
-        lookup::{Found, check_not_internal},
+    core::{
+        forwarded,
+        routing::{
+            leader::Effect,
+            lookup::{Found, check_not_internal},
+        },
     },
     failure::{Failure, Reason},
     permits::AppendPermit,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::{limits::BatchLimits, v1};
 use std::sync::Arc;

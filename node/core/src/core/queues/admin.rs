@@ -9,8 +9,9 @@ use crate::{
     access::{Resource, Right},
     controller::QUEUES_TOPIC,
     core::{
-        Found, ask_each, coordinator::any_group, routing::lookup::partitions_of,
-        routing::query::questions,
+        Found, ask_each,
+        coordinator::any_group,
+        routing::{lookup::partitions_of, query::questions},
     },
     failure::{Failure, Reason},
     forward::calls::Op,
@@ -18,7 +19,7 @@ use crate::{
         DeleteQueue, EditOutcome, LogExtent, Outlook, QueueChange, QueueEdit, QueuesState,
         ReleaseHeld, holder_of,
     },
-    request::context::CallContext,
+    request::CallContext,
     version::SHARE_GROUPS,
 };
 use imprint_proto::v1;

@@ -6,7 +6,7 @@ use crate::{
     core::{all_partitions, coordinator::check_restored},
     failure::{Failure, Reason},
     queues::{PutQueue, Queue, QueueChange, QueueEdit, QueuesState},
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::limits::MAX_RETRY_PAUSE_MS;
 use imprint_proto::{envelope, v1};

@@ -16,7 +16,7 @@ use crate::{
     },
     failure::{Failure, Reason},
     queues::{ExchangeId, Queue, QueueCommand, QueueEdit, QueuesState, Report},
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::{
     envelope,

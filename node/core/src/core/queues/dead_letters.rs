@@ -11,12 +11,13 @@ use super::{
     reader::{Read, ReadMode, ReadRequest},
 };
 use crate::{
-    controller::settings::TopicSettings,
-    controller::{ControllerState, TopicRecord, configs::TAKES_DEAD_LETTERS},
+    controller::{
+        ControllerState, TopicRecord, configs::TAKES_DEAD_LETTERS, settings::TopicSettings,
+    },
     core::{Form, Found, configs::ShareConfigs, routing::lookup::partition_in},
     failure::{Failure, Reason},
     queues::{DeadLettered, Phase, Queue, QueueChange, Span},
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_client::group::is_dead_letter_header;
 use imprint_proto::{

@@ -4,7 +4,7 @@
 //! and there is memory. Otherwise it is sent as it is stored.
 
 use super::{Queues, dispatcher::EVICT_LEVEL, reader::Stored};
-use crate::{permits::Permit, queues::Acquired, request::context::CallContext};
+use crate::{permits::Permit, queues::Acquired, request::CallContext};
 use imprint_proto::{
     batch::{BatchPart, IndexedBatch, StampedBatch},
     v1,

@@ -13,7 +13,7 @@ use crate::{
     core::{access::Rule, carried::Carried, local::LocalNode},
     failure::{Failure, Subreason},
     queues::SetOrder,
-    request::context::CallContext,
+    request::CallContext,
     version::QUEUE_SAFEGUARDS,
 };
 use std::collections::BTreeMap;

@@ -10,7 +10,7 @@ use crate::{
         TrimQueue,
     },
     replicated::StateMachine,
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
 };
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};

@@ -12,7 +12,7 @@ use crate::{
     },
     failure::{Failure, Reason},
     queues::{Ack, AckKind, AckRun, Acknowledge, QueueChange, holder_of},
-    request::context::CallContext,
+    request::CallContext,
 };
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::oneshot, time::timeout_at};

@@ -160,7 +160,7 @@ mod tests {
             tests::{activate_latest_version, commit_unchecked, with_topic},
         },
         queues::{Claim, ClaimRun, ExpireLocks, ReleaseHeld},
-        request::context::CallContext,
+        request::CallContext,
     };
     use std::{sync::Arc, time::Duration};
 

@@ -6,7 +6,7 @@ use crate::{
     core::{Found, routing::lookup::partition_in},
     failure::{Failure, Subreason},
     queues::Span,
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
 };
 use imprint_client::records_of;

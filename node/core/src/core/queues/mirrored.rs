@@ -7,7 +7,7 @@ use crate::{
     core::{Found, ask_each, coordinator::StoreMode, routing::lookup::partitions_of},
     failure::{Failure, Reason},
     queues::{DeleteQueue, PutQueue, Queue, QueueChange, QueueEdit},
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::v1;
 use std::collections::BTreeMap;

@@ -59,7 +59,7 @@ use crate::{
     failure::Failure,
     permits::Budget,
     queues::{PutQueue, Queue, QueueChange, QueueRules, QueuesState},
-    request::context::CallContext,
+    request::CallContext,
     version::{
         KEPT_JOBS, KEY_ORDER, MIRROR_SAFEGUARDS, QUEUE_DELAYS, QUEUE_RETRIES, QUEUE_SAFEGUARDS,
     },

@@ -13,7 +13,7 @@ use crate::{
     controller::{QUEUES_TOPIC, TopicRecord, protection, settings::TopicSettings},
     core::{Found, ask_each, routing::lookup::partitions_of},
     failure::{Failure, Subreason},
-    request::context::CallContext,
+    request::CallContext,
     support::suggest::suggest,
 };
 use imprint_client::records_of;

@@ -9,7 +9,7 @@ use crate::{
     core::configs::GroupConfigs,
     failure::Failure,
     queues::{QueueChange, SetOrder},
-    request::context::CallContext,
+    request::CallContext,
 };
 use std::time::Duration;
 

@@ -5,7 +5,7 @@ use crate::{
     controller::settings::{COMPACTION, TopicSettings},
     core::Found,
     queues::{LogExtent, Outlook},
-    request::context::CallContext,
+    request::CallContext,
     retention::Retention,
 };
 use imprint_proto::v1::{self, position::At};

@@ -7,7 +7,7 @@ use crate::{
     failure::{Failure, Reason},
     permits::Permit,
     queues::RewindQueue,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::{
     batch::{PackedError, StampedBatch, TransactionFilter},

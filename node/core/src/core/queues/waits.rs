@@ -10,7 +10,7 @@ use crate::{
         configs::{GroupConfigs, ShareConfigs},
         local::LocalNode,
     },
-    request::context::CallContext,
+    request::CallContext,
     retention::Retention,
     support::units::format_duration,
 };

@@ -24,7 +24,7 @@ use crate::{
     failure::Failure,
     queues::QueuesState,
     replicated::StateMachine,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::ids::GroupId;
 use std::{

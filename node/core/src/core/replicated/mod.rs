@@ -23,7 +23,7 @@ use crate::{
     controller::{TopicRecord, settings},
     failure::{Failure, Reason},
     replicated::{Creation, Log, NotProposed, Shard, StateMachine},
-    request::context::CallContext,
+    request::CallContext,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;

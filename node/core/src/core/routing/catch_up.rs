@@ -15,7 +15,7 @@ use crate::{
     core::CONTROLLER,
     failure::{Failure, Reason},
     forward::calls::Op,
-    request::context::{CallContext, MAX_HOPS},
+    request::{CallContext, MAX_HOPS},
 };
 use imprint_proto::ids::GroupId;
 use imprint_raft::planted::Bug;

@@ -9,7 +9,7 @@ use crate::{
     core::forwarded::Call,
     failure::{Failure, Reason, Subreason},
     forward::{ForwardReply, calls::Op, wire},
-    request::context::{CallContext, MAX_HOPS},
+    request::{CallContext, MAX_HOPS},
 };
 use bytes::Bytes;
 use imprint_proto::ids::{GroupId, NodeId};
@@ -234,7 +234,7 @@ impl Router {
         }
         let _permit = self.forward_permit(node, context).await?;
         let request = wire::encode(op, context, body);
-        self.node.metrics().forwarded_as(op.label());
+        self.node.metrics().forwarded(op.label());
         let answer = self.peers.forward(node, request, left + ANSWER_GRACE).await;
         match answer.map(ForwardReply::decode) {
             Ok(Ok(ForwardReply(result))) => result,
@@ -387,13 +387,14 @@ pub(crate) fn propose_failure(error: ProposeError) -> Failure {
                 .with_fact("next-offset", next)
         }
         ProposeError::Producer(refusal) => producer_failure(refusal, message),
+        ProposeError::Transaction(refusal) => transaction_failure(refusal),
         ProposeError::Refused(_) => Failure::new(Reason::AppendRefused, message),
         ProposeError::NoRoom => Failure::new(Reason::DiskLowHere, message),
         ProposeError::Unknown { detail, deadline } => unknown_outcome(detail, deadline),
     }
 }
 
-pub(crate) fn transaction_failure(refusal: TransactionRefusal) -> Failure {
+fn transaction_failure(refusal: TransactionRefusal) -> Failure {
     let subreason = match refusal {
         TransactionRefusal::Unconfirmed => Subreason::ConcurrentTransaction,
         TransactionRefusal::TooManyOpen => Subreason::TransactionLimit,

@@ -6,7 +6,7 @@ use super::Router;
 use crate::{
     controller::{ControllerState, TopicRecord, is_internal},
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
 };
 use std::sync::Arc;

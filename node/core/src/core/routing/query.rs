@@ -15,7 +15,7 @@ use crate::{
         calls::Op,
         ops::{DamageWire, PlaceQuery, PlaceState, ReplicaQuery, ReplicaState},
     },
-    request::context::{CallContext, MAX_HOPS},
+    request::{CallContext, MAX_HOPS},
     support::fan_out::join_all,
 };
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};

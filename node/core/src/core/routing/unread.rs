@@ -82,10 +82,7 @@ impl Search {
                 break;
             }
             let max_bytes = if round == 0 { 1 } else { READ_BYTES };
-            let read = replica
-                .read(self.reached, commit, max_bytes)
-                .await?
-                .parse()?;
+            let read = replica.read(self.reached, commit, max_bytes).await?;
             let decided = self.reached..read.next_offset.min(stable);
             let has_transaction = read.batches.iter().any(StampedBatch::is_transactional);
             let aborted = match has_transaction && !decided.is_empty() {

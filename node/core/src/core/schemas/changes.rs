@@ -7,7 +7,7 @@ use super::{
 use crate::{
     core::{forwarded, replicated::Leader, routing::leader::Effect},
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     schemas::{
         Code, Configure, Delete, Import, Refusal, SchemaAnswer, SchemaCommand, SchemasState,
         SkipIds, check_config, check_subject,

@@ -3,7 +3,7 @@
 use super::{Schemas, State};
 use crate::{
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     schemas::{Code, Level, Refusal, SchemasState, Source, StoredSchema, check_subject},
 };
 use imprint_proto::v1;

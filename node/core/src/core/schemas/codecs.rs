@@ -5,7 +5,7 @@ use crate::{
     access::{Resource, Right},
     config::keys,
     failure::{Failure, Reason, Subreason},
-    request::context::CallContext,
+    request::CallContext,
     schema_codecs::{Codec, OutsideRegistry},
     tls::FileSetting,
 };

@@ -27,7 +27,7 @@ use crate::{
     backend::Replica,
     failure::{Failure, Reason},
     replicated::Shard,
-    request::context::CallContext,
+    request::CallContext,
     schemas::SchemasState,
 };
 use futures_util::future::BoxFuture;

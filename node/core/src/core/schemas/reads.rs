@@ -10,7 +10,7 @@ use crate::{
     controller::SCHEMAS_TOPIC,
     core::{Found, access::ExportFilter, forwarded},
     failure::{Failure, Subreason},
-    request::context::CallContext,
+    request::CallContext,
     schemas::{Code, Refusal, SchemasState, Source, check_subject},
 };
 use futures_util::{FutureExt, future::ready};

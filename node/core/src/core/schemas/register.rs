@@ -10,7 +10,7 @@ use super::{
 use crate::{
     core::{forwarded, replicated::Leader, routing::leader::Effect},
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     schemas::{
         Code, Refusal, Register, SchemaCommand, SchemasState, Source, StoredSchema, VERSION_FACT,
         check_subject,

@@ -3,7 +3,7 @@
 use super::{Schemas, State, check::Parsed};
 use crate::{
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     schemas::{Fingerprints, Refusal, Source},
 };
 use imprint_proto::v1;

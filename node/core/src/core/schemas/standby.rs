@@ -4,7 +4,7 @@ use super::Schemas;
 use crate::{
     controller::ControllerState,
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     schemas::{Code, READONLY},
 };
 use imprint_proto::v1;

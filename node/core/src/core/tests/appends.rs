@@ -3,7 +3,7 @@
 use super::*;
 use crate::core::CONTROLLER;
 use crate::disk_space::NodeRoom;
-use crate::forward::{ForwardReply, ForwardRequest, encode_request, ops::Op};
+use crate::forward::{ForwardReply, Forwarded, calls::Op, wire::encode};
 use imprint_proto::ids::NodeId;
 use imprint_raft::disk::SpaceLevel;
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ async fn any_node_takes_a_batch_and_serves_it() {
     for (node, expected) in [(1, 0), (2, 2), (3, 4)] {
         let sent = cluster
             .core(node)
-            .send(send(batch(2)), &context())
+            .call(send(batch(2)), &context())
             .await
             .expect("sent");
         assert_eq!(
@@ -30,7 +30,7 @@ async fn any_node_takes_a_batch_and_serves_it() {
     for node in 1..=3 {
         let answer = cluster
             .core(node)
-            .poll(poll(At::Offset(1)), &context())
+            .call(poll(At::Offset(1)), &context())
             .await;
         let answer = answer.expect("polled");
         assert_eq!(offsets(answer.batches.clone()), [0, 1, 2, 3, 4, 5]);
@@ -44,31 +44,32 @@ async fn any_node_takes_a_batch_and_serves_it() {
 #[tokio::test(start_paused = true)]
 async fn hints_use_the_callers_listener_through_a_forward() {
     let cluster = with_topic().await;
-    let context = CallContext::new("host", Duration::from_secs(5));
+    let mut context = context();
+    context.listener = "host".into();
     let sent = cluster
         .core(3)
-        .send(send(batch(1)), &context)
+        .call(send(batch(1)), &context)
         .await
         .expect("sent");
     assert_eq!(sent.served_by.expect("served by").address, "localhost:7460");
 }
 
-fn request(parts: Vec<Bytes>) -> ForwardRequest {
-    ForwardRequest::decode(parts.concat().into()).expect("its own")
+fn request(parts: Vec<Bytes>) -> Forwarded {
+    Forwarded::decode(parts.concat().into()).expect("its own")
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_forwarded_call_whose_time_is_up_is_dropped_before_anything() {
     let cluster = with_topic().await;
     let body = Bytes::from(prost::Message::encode_to_vec(&send(batch(1))));
-    let expired = encode_request(Op::Send, &short(0), body.clone());
-    let answer = cluster.core(1).handle_forwarded(request(expired));
+    let expired = encode(Op::Send, &short(0), body.clone());
+    let answer = cluster.core(1).serve_forwarded(request(expired));
     let answer = ForwardReply::decode(answer.await.concat().into()).expect("an answer");
     let failure = answer.0.expect_err("too late");
     assert_eq!(failure.reason, Reason::DeadlineExceeded);
     // Nothing of it is in the log: the next one gets the first offset.
-    let in_time = encode_request(Op::Send, &short(1000), body);
-    let answer = cluster.core(1).handle_forwarded(request(in_time));
+    let in_time = encode(Op::Send, &short(1000), body);
+    let answer = cluster.core(1).serve_forwarded(request(in_time));
     let answer = ForwardReply::decode(answer.await.concat().into()).expect("an answer");
     let sent: v1::SendResponse =
         prost::Message::decode(answer.0.expect("sent")).expect("a response");
@@ -81,13 +82,13 @@ async fn a_partition_hosted_elsewhere_is_reached() {
     create(&cluster, 3, "t", 1, 1).await;
     let sent = cluster
         .core(3)
-        .send(send(batch(1)), &context())
+        .call(send(batch(1)), &context())
         .await
         .expect("sent");
     assert_eq!(sent.served_by.expect("served by").node_id, 1);
     let answer = cluster
         .core(2)
-        .poll(poll(At::First(true)), &context())
+        .call(poll(At::First(true)), &context())
         .await
         .expect("polled");
     assert_eq!(offsets(answer.batches), [0]);
@@ -97,7 +98,7 @@ async fn a_partition_hosted_elsewhere_is_reached() {
     };
     let refused = cluster
         .core(1)
-        .poll(at, &context())
+        .call(at, &context())
         .await
         .expect_err("no replica");
     assert_eq!(refused.reason, Reason::NotAReplica);
@@ -111,7 +112,7 @@ async fn unknown_names_are_not_found() {
         topic: "u".into(),
         ..send(batch(1))
     };
-    let failure = core.send(request, &context()).await.expect_err("no topic");
+    let failure = core.call(request, &context()).await.expect_err("no topic");
     assert_eq!(failure.reason, Reason::TopicNotFound);
     assert_eq!(failure.reason.code(), Code::NotFound);
     let request = v1::SendRequest {
@@ -119,7 +120,7 @@ async fn unknown_names_are_not_found() {
         ..send(batch(1))
     };
     let failure = core
-        .send(request, &context())
+        .call(request, &context())
         .await
         .expect_err("no partition");
     assert_eq!(failure.reason, Reason::PartitionNotFound);
@@ -136,7 +137,7 @@ async fn a_node_that_lags_refuses_no_size_or_partition_that_was_allowed_meanwhil
         replication: 3,
         settings: limit(1_024).into_iter().collect(),
     };
-    let created = core.create_topic(small.clone(), &context()).await;
+    let created = core.call(small.clone(), &context()).await;
     created.expect("created");
     let controller = cluster.group(CONTROLLER.0);
     controller.state.lock().lagging.insert(3);
@@ -145,21 +146,21 @@ async fn a_node_that_lags_refuses_no_size_or_partition_that_was_allowed_meanwhil
         set: limit(4_096).into_iter().collect(),
         ..v1::UpdateTopicRequest::default()
     };
-    core.update_topic(raise, &context()).await.expect("raised");
+    core.call(raise, &context()).await.expect("raised");
     let big = || send(batch(20));
-    core.send(big(), &context()).await.expect("stored");
+    core.call(big(), &context()).await.expect("stored");
     let lags = cluster.core(3);
-    let refused = lags.send(big(), &context()).await.expect_err("not known");
+    let refused = lags.call(big(), &context()).await.expect_err("not known");
     assert!(refused.reason.is_safe_to_retry(), "{refused}");
     let elsewhere = v1::SendRequest {
         partition: 1,
         ..send(batch(1))
     };
-    let refused = lags.send(elsewhere, &context()).await;
+    let refused = lags.call(elsewhere, &context()).await;
     let refused = refused.expect_err("not known");
     assert!(refused.reason.is_safe_to_retry(), "{refused}");
     controller.heal();
-    lags.send(big(), &context()).await.expect("stored");
+    lags.call(big(), &context()).await.expect("stored");
 }
 
 #[tokio::test(start_paused = true)]
@@ -187,7 +188,7 @@ async fn bad_batches_are_named() {
             (stamped.clone(), Reason::BatchStamped),
             (huge.clone(), Reason::BatchTooLarge),
         ] {
-            let failure = cluster.core(node).send(send(bytes), &context()).await;
+            let failure = cluster.core(node).call(send(bytes), &context()).await;
             let failure = failure.expect_err("refused");
             assert_eq!(failure.reason, reason, "{failure}");
             assert_eq!(failure.reason.code(), Code::InvalidArgument);
@@ -205,11 +206,11 @@ async fn an_expected_offset_is_compared() {
         ..send(batch(3))
     };
     let core = cluster.core(2);
-    core.send(expecting(0), &context())
+    core.call(expecting(0), &context())
         .await
         .expect("as expected");
     let failure = core
-        .send(expecting(0), &context())
+        .call(expecting(0), &context())
         .await
         .expect_err("taken");
     assert_eq!(failure.reason, Reason::OffsetMismatch);
@@ -222,7 +223,7 @@ async fn a_moved_leader_is_followed() {
     cluster.group(1).set_leader(Some(3));
     let sent = cluster
         .core(2)
-        .send(send(batch(1)), &context())
+        .call(send(batch(1)), &context())
         .await
         .expect("sent");
     assert_eq!(sent.served_by.expect("served by").node_id, 3);
@@ -239,7 +240,7 @@ async fn an_election_is_waited_for() {
     });
     let sent = cluster
         .core(3)
-        .send(send(batch(1)), &context())
+        .call(send(batch(1)), &context())
         .await
         .expect("sent");
     assert_eq!(sent.base_offset, 0);
@@ -249,7 +250,7 @@ async fn an_election_is_waited_for() {
 async fn without_a_leader_the_deadline_ends_in_no_leader() {
     let cluster = with_topic().await;
     cluster.group(1).set_leader(None);
-    let failure = cluster.core(2).send(send(batch(1)), &short(500)).await;
+    let failure = cluster.core(2).call(send(batch(1)), &short(500)).await;
     let failure = failure.expect_err("no leader");
     assert_eq!(failure.reason, Reason::NoLeader);
     assert_eq!(failure.reason.code(), Code::Unavailable);
@@ -267,7 +268,7 @@ async fn who_is_less_patient_than_the_deadline_hears_earlier_that_nobody_leads()
         patience: Some(begin + Duration::from_secs(1)),
         ..context()
     };
-    let failure = cluster.core(2).send(send(batch(1)), &context).await;
+    let failure = cluster.core(2).call(send(batch(1)), &context).await;
     assert_eq!(failure.expect_err("no leader").reason, Reason::NoLeader);
     assert!(begin.elapsed() <= Duration::from_secs(1));
 }
@@ -279,7 +280,7 @@ async fn an_unknown_outcome_is_never_tried_again() {
         let detail = "stopped".to_string();
         let error = ProposeError::Unknown { detail, deadline };
         cluster.group(1).state.lock().fail_next = Some(error);
-        let failure = cluster.core(2).send(send(batch(1)), &context()).await;
+        let failure = cluster.core(2).call(send(batch(1)), &context()).await;
         let failure = failure.expect_err("unknown");
         assert_eq!(failure.reason.name(), "OUTCOME_UNKNOWN");
         let code = if deadline {
@@ -293,7 +294,7 @@ async fn an_unknown_outcome_is_never_tried_again() {
     cluster.lose_answers_of.lock().insert(1);
     let failure = cluster
         .core(2)
-        .send(send(batch(1)), &context())
+        .call(send(batch(1)), &context())
         .await
         .expect_err("lost");
     assert_eq!(failure.reason.name(), "OUTCOME_UNKNOWN");
@@ -306,7 +307,7 @@ async fn an_unreachable_leader_was_sent_nothing() {
     cluster.down.lock().insert(1);
     let failure = cluster
         .core(2)
-        .send(send(batch(1)), &short(300))
+        .call(send(batch(1)), &short(300))
         .await
         .expect_err("down");
     assert_eq!(failure.reason, Reason::NoLeader);
@@ -336,11 +337,11 @@ fn set_room(cluster: &FakeCluster, node: u64, level: SpaceLevel) {
 async fn a_write_is_refused_by_every_node_where_too_few_disks_have_room() {
     let cluster = with_topic().await;
     set_room(&cluster, 2, SpaceLevel::Low);
-    let sent = cluster.core(3).send(send(batch(1)), &short(2000)).await;
+    let sent = cluster.core(3).call(send(batch(1)), &short(2000)).await;
     sent.expect("two of three have room");
     set_room(&cluster, 3, SpaceLevel::Full);
     for node in 1..=3 {
-        let sent = cluster.core(node).send(send(batch(1)), &short(2000)).await;
+        let sent = cluster.core(node).call(send(batch(1)), &short(2000)).await;
         let failure = sent.expect_err("one of three has room");
         assert_eq!(failure.reason, Reason::DiskLow);
         assert_eq!(failure.reason.code(), Code::ResourceExhausted);
@@ -360,7 +361,7 @@ async fn a_write_is_refused_by_every_node_where_too_few_disks_have_room() {
         assert_eq!(fact("floor-bytes").as_deref(), Some("100"));
     }
     set_room(&cluster, 3, SpaceLevel::Enough);
-    let sent = cluster.core(1).send(send(batch(1)), &short(2000)).await;
+    let sent = cluster.core(1).call(send(batch(1)), &short(2000)).await;
     sent.expect("room again");
 }
 
@@ -369,7 +370,7 @@ async fn a_leader_that_alone_is_short_is_asked_again_until_another_leads() {
     let cluster = with_topic().await;
     set_room(&cluster, 1, SpaceLevel::Low);
     let core = cluster.core(1);
-    let sending = tokio::spawn(async move { core.send(send(batch(1)), &short(5000)).await });
+    let sending = tokio::spawn(async move { core.call(send(batch(1)), &short(5000)).await });
     tokio::task::yield_now().await;
     cluster.group(1).set_leader(Some(2));
     let answer = sending.await.expect("no panic").expect("node 2 has room");

@@ -72,7 +72,7 @@ impl Promoted {
         };
         this.apply(promote.to_command()).await;
         for _ in 0..10 {
-            let sent = this.0.core(1).send(send(batch(2)), &context()).await;
+            let sent = this.0.core(1).call(send(batch(2)), &context()).await;
             sent.expect("sent");
         }
         for node in 1..=3 {
@@ -113,7 +113,7 @@ impl Promoted {
             }],
             ..Default::default()
         };
-        let committed = self.0.core(1).commit_offsets(request, &context()).await;
+        let committed = self.0.core(1).call(request, &context()).await;
         assert_eq!(committed.expect("committed").results[0].reason, "");
     }
 
@@ -195,7 +195,7 @@ async fn nothing_goes_while_a_position_is_unknown() {
         topics: vec!["t".into()],
         ..Default::default()
     };
-    let joined = topic.0.core(2).join_group(join, &context()).await;
+    let joined = topic.0.core(2).call(join, &context()).await;
     joined.expect("joined");
     set_topics(None).await;
     topic
@@ -206,7 +206,7 @@ async fn nothing_goes_while_a_position_is_unknown() {
         group: "new".into(),
         member_id: "m".into(),
     };
-    let left = topic.0.core(2).leave_group(leave, &context()).await;
+    let left = topic.0.core(2).call(leave, &context()).await;
     left.expect("left");
     topic.expect(16, "").await;
 }
@@ -270,7 +270,7 @@ async fn nothing_goes_by_a_limit_that_was_lifted_unseen() {
         unset: vec!["retention_bytes".into()],
         ..Default::default()
     };
-    let updated = topic.0.core(other).update_topic(request, &context()).await;
+    let updated = topic.0.core(other).call(request, &context()).await;
     updated.expect("updated");
     topic.set_low(&[1, 2, 3]);
     topic.expect(0, "").await;

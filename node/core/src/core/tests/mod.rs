@@ -58,7 +58,7 @@ pub(super) fn poll(at: At) -> v1::PollRequest {
 }
 
 pub(super) fn short(millis: u64) -> CallContext {
-    CallContext::new("default", Duration::from_millis(millis))
+    CallContext::node(Duration::from_millis(millis))
 }
 
 /// Three nodes, a topic with one partition on all of them, led by node 1.
@@ -83,7 +83,7 @@ pub(super) async fn create(
         replication,
         ..v1::CreateTopicRequest::default()
     };
-    let answer = cluster.core(at).create_topic(request, &context()).await;
+    let answer = cluster.core(at).call(request, &context()).await;
     let topic = answer.expect("created").topic.expect("topic");
     assert_eq!(topic.partitions.len() as u32, partitions);
 }
@@ -111,7 +111,7 @@ pub(super) async fn activate_latest_version(cluster: &FakeCluster) {
 /// Deletes the topic `t`, and creates it again with one partition.
 pub(super) async fn recreate(cluster: &FakeCluster, replication: u32) {
     let request = v1::DeleteTopicRequest { name: "t".into() };
-    let deleted = cluster.core(1).delete_topic(request, &context()).await;
+    let deleted = cluster.core(1).call(request, &context()).await;
     deleted.expect("deleted");
     create(cluster, 1, "t", 1, replication).await;
 }

@@ -7,7 +7,7 @@ async fn positions_are_resolved() {
     let cluster = with_topic().await;
     let core = cluster.core(1);
     for _ in 0..5 {
-        core.send(send(batch(2)), &context()).await.expect("sent");
+        core.call(send(batch(2)), &context()).await.expect("sent");
     }
     for (at, expected) in [
         (At::First(true), 0),
@@ -19,7 +19,7 @@ async fn positions_are_resolved() {
         (At::TimestampUs(1_000_004), 4),
         (At::TimestampUs(u64::MAX), 10),
     ] {
-        let answer = core.poll(poll(at), &context()).await.expect("polled");
+        let answer = core.call(poll(at), &context()).await.expect("polled");
         assert_eq!(answer.position_offset, expected, "{at:?}");
     }
     let request = v1::PollRequest {
@@ -27,7 +27,7 @@ async fn positions_are_resolved() {
         ..poll(At::First(true))
     };
     assert_eq!(
-        core.poll(request, &context())
+        core.call(request, &context())
             .await
             .expect("polled")
             .position_offset,
@@ -40,20 +40,20 @@ async fn past_the_end_is_out_of_range_from_every_replica() {
     let cluster = with_topic().await;
     cluster
         .core(1)
-        .send(send(batch(4)), &context())
+        .call(send(batch(4)), &context())
         .await
         .expect("sent");
     for node in 1..=3 {
         let failure = cluster
             .core(node)
-            .poll(poll(At::Offset(5)), &context())
+            .call(poll(At::Offset(5)), &context())
             .await;
         let failure: Failure = failure.expect_err("past the end");
         assert_eq!(failure.reason, Reason::OffsetOutOfRange);
         assert_eq!(failure.range, Some((0, 4)));
         let at_end = cluster
             .core(node)
-            .poll(poll(At::Offset(4)), &context())
+            .call(poll(At::Offset(4)), &context())
             .await;
         assert!(at_end.expect("the end is fine").batches.is_empty());
     }
@@ -64,24 +64,24 @@ async fn a_lagging_replica_shows_only_what_it_knows_to_be_committed() {
     let cluster = with_topic().await;
     cluster
         .core(1)
-        .send(send(batch(1)), &context())
+        .call(send(batch(1)), &context())
         .await
         .expect("sent");
     cluster.group(1).state.lock().lagging.insert(2);
     cluster
         .core(1)
-        .send(send(batch(1)), &context())
+        .call(send(batch(1)), &context())
         .await
         .expect("sent");
     let core = cluster.core(2);
     let answer = core
-        .poll(poll(At::First(true)), &context())
+        .call(poll(At::First(true)), &context())
         .await
         .expect("polled");
     assert_eq!(offsets(answer.batches), [0]);
     assert_eq!(answer.commit_offset, 1);
     let ahead = core
-        .poll(poll(At::Offset(2)), &context())
+        .call(poll(At::Offset(2)), &context())
         .await
         .expect("not out of range");
     assert!(ahead.batches.is_empty());
@@ -91,7 +91,7 @@ async fn a_lagging_replica_shows_only_what_it_knows_to_be_committed() {
         ..poll(At::First(true))
     };
     let failure = core
-        .poll(linearizable.clone(), &short(300))
+        .call(linearizable.clone(), &short(300))
         .await
         .expect_err("behind");
     assert_eq!(failure.reason, Reason::NotConfirmed);
@@ -101,7 +101,7 @@ async fn a_lagging_replica_shows_only_what_it_knows_to_be_committed() {
         group.heal();
     });
     let answer = core
-        .poll(linearizable, &context())
+        .call(linearizable, &context())
         .await
         .expect("caught up");
     assert_eq!(offsets(answer.batches), [0, 1]);
@@ -117,7 +117,7 @@ async fn a_long_poll_wakes_or_ends_empty_in_time() {
     let started = tokio::time::Instant::now();
     let answer = cluster
         .core(3)
-        .poll(waiting.clone(), &short(60_000))
+        .call(waiting.clone(), &short(60_000))
         .await
         .expect("empty");
     assert!(answer.batches.is_empty());
@@ -125,16 +125,16 @@ async fn a_long_poll_wakes_or_ends_empty_in_time() {
     let started = tokio::time::Instant::now();
     cluster
         .core(3)
-        .poll(waiting.clone(), &short(500))
+        .call(waiting.clone(), &short(500))
         .await
         .expect("before its deadline");
     assert!(started.elapsed() < Duration::from_millis(500));
     let core = cluster.core(3);
-    let poll = tokio::spawn(async move { core.poll(waiting, &context()).await });
+    let poll = tokio::spawn(async move { core.call(waiting, &context()).await });
     tokio::time::sleep(Duration::from_millis(700)).await;
     cluster
         .core(2)
-        .send(send(batch(1)), &context())
+        .call(send(batch(1)), &context())
         .await
         .expect("sent");
     let started = tokio::time::Instant::now();
@@ -149,7 +149,7 @@ async fn a_poll_waits_for_enough_bytes() {
     let one = batch(1).len() as u32;
     cluster
         .core(1)
-        .send(send(batch(1)), &context())
+        .call(send(batch(1)), &context())
         .await
         .expect("sent");
     let request = v1::PollRequest {
@@ -159,12 +159,12 @@ async fn a_poll_waits_for_enough_bytes() {
     };
     let core = cluster.core(1);
     let again = request.clone();
-    let poll = tokio::spawn(async move { core.poll(request, &context()).await });
+    let poll = tokio::spawn(async move { core.call(request, &context()).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert!(!poll.is_finished());
     cluster
         .core(1)
-        .send(send(batch(1)), &context())
+        .call(send(batch(1)), &context())
         .await
         .expect("sent");
     assert_eq!(
@@ -177,7 +177,7 @@ async fn a_poll_waits_for_enough_bytes() {
     };
     let answer = cluster
         .core(1)
-        .poll(request, &context())
+        .call(request, &context())
         .await
         .expect("time is up");
     assert_eq!(offsets(answer.batches), [0, 1]);
@@ -189,7 +189,7 @@ async fn max_bytes_still_gives_one_whole_batch() {
     for _ in 0..3 {
         cluster
             .core(1)
-            .send(send(batch(2)), &context())
+            .call(send(batch(2)), &context())
             .await
             .expect("sent");
     }
@@ -199,7 +199,7 @@ async fn max_bytes_still_gives_one_whole_batch() {
     };
     let answer = cluster
         .core(1)
-        .poll(request, &context())
+        .call(request, &context())
         .await
         .expect("polled");
     assert_eq!(offsets(answer.batches), [2, 3]);
@@ -215,12 +215,12 @@ async fn a_stopping_node_refuses_writes_and_wakes_polls() {
         ..poll(At::Offset(0))
     };
     let polling = Arc::clone(&core);
-    let poll = tokio::spawn(async move { polling.poll(waiting, &short(60_000)).await });
+    let poll = tokio::spawn(async move { polling.call(waiting, &short(60_000)).await });
     tokio::task::yield_now().await;
     core.stop_taking_calls();
     assert!(poll.await.expect("task").expect("empty").batches.is_empty());
     let failure = core
-        .send(send(batch(1)), &context())
+        .call(send(batch(1)), &context())
         .await
         .expect_err("stopping");
     assert_eq!(failure.reason, Reason::ShuttingDown);
@@ -239,11 +239,11 @@ async fn many_waiting_polls_leave_room_for_other_calls() {
                 max_wait_ms: 20_000,
                 ..poll(At::Last(0))
             };
-            tokio::spawn(async move { core.poll(waiting, &short(60_000)).await })
+            tokio::spawn(async move { core.call(waiting, &short(60_000)).await })
         })
         .collect();
     tokio::time::sleep(Duration::from_secs(5)).await;
-    core.send(send(batch(1)), &context()).await.expect("sent");
+    core.call(send(batch(1)), &context()).await.expect("sent");
     let started = tokio::time::Instant::now();
     for poll in polls {
         let answer = poll.await.expect("task").expect("woken");
@@ -264,7 +264,7 @@ async fn forwarded_polls_that_wake_together_stay_within_the_read_budget() {
             max_wait_ms: 20_000,
             ..poll(At::Last(0))
         };
-        let polled = core.poll_in_pieces(waiting, &short(60_000)).await;
+        let polled = core.poll_for_client(waiting, &short(60_000)).await;
         let polled = polled.expect("woken");
         tokio::time::sleep(Duration::from_millis(10)).await;
         assert!(budget.used() <= budget.limit());
@@ -272,7 +272,7 @@ async fn forwarded_polls_that_wake_together_stay_within_the_read_budget() {
     };
     let write = async {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        core.send(send(batch), &context()).await.expect("sent");
+        core.call(send(batch), &context()).await.expect("sent");
     };
     tokio::join!(futures_util::future::join_all((0..20).map(read)), write);
 }
@@ -282,11 +282,11 @@ async fn forwarded_polls_that_wake_together_stay_within_the_read_budget() {
 async fn damage_is_told_though_a_replica_cannot_be_asked() {
     let cluster = with_topic().await;
     let core = cluster.core(1);
-    core.send(send(batch(4)), &context()).await.expect("sent");
+    core.call(send(batch(4)), &context()).await.expect("sent");
     cluster.group(1).state.lock().damaged = BTreeSet::from([1, 2]);
     cluster.down.lock().insert(3);
     let failure: Failure = core
-        .poll(poll(At::Offset(0)), &context())
+        .call(poll(At::Offset(0)), &context())
         .await
         .expect_err("damaged where it can be read");
     assert_eq!(failure.reason, Reason::Corrupt);
@@ -297,7 +297,7 @@ async fn damage_is_told_though_a_replica_cannot_be_asked() {
         tokio::time::sleep(Duration::from_secs(1)).await;
         healing.down.lock().remove(&3);
     });
-    let answer = core.poll(poll(At::Offset(0)), &context()).await;
+    let answer = core.call(poll(At::Offset(0)), &context()).await;
     assert_eq!(answer.expect("node 3 has it").next_offset, 4);
 }
 
@@ -305,9 +305,9 @@ async fn damage_is_told_though_a_replica_cannot_be_asked() {
 async fn what_is_damaged_here_is_served_by_another_replica() {
     let cluster = with_topic().await;
     let core = cluster.core(1);
-    core.send(send(batch(4)), &context()).await.expect("sent");
+    core.call(send(batch(4)), &context()).await.expect("sent");
     cluster.group(1).state.lock().damaged = BTreeSet::from([1, 2]);
-    let answer = core.poll(poll(At::Offset(0)), &context()).await;
+    let answer = core.call(poll(At::Offset(0)), &context()).await;
     let answer = answer.expect("node 3 has it");
     assert_eq!(answer.next_offset, 4);
     assert_eq!(answer.served_by.map(|node| node.node_id), Some(3));
@@ -316,10 +316,10 @@ async fn what_is_damaged_here_is_served_by_another_replica() {
         at_node: Some(1),
         ..poll(At::Offset(0))
     };
-    let failure: Failure = core.poll(by_name, &context()).await.expect_err("damaged");
+    let failure: Failure = core.call(by_name, &context()).await.expect_err("damaged");
     assert_eq!(failure.reason, Reason::Corrupt);
     cluster.group(1).state.lock().damaged.insert(3);
-    let failure = core.poll(poll(At::Offset(0)), &context()).await;
+    let failure = core.call(poll(At::Offset(0)), &context()).await;
     assert_eq!(
         failure.expect_err("damaged everywhere").reason,
         Reason::Corrupt
@@ -330,12 +330,12 @@ async fn what_is_damaged_here_is_served_by_another_replica() {
 async fn a_read_that_hangs_moves_with_the_leadership() {
     let cluster = with_topic().await;
     let (core, group) = (cluster.core(1), cluster.group(1));
-    core.send(send(batch(2)), &context()).await.expect("sent");
+    core.call(send(batch(2)), &context()).await.expect("sent");
     group.set_leader(Some(1));
     group.state.lock().hanging.insert(1);
     let read = async |within| {
         let context = context();
-        let polled = tokio::time::timeout(within, core.poll(poll(At::First(true)), &context));
+        let polled = tokio::time::timeout(within, core.call(poll(At::First(true)), &context));
         let answer = polled.await.expect("in time").expect("polled");
         assert_eq!(answer.served_by.expect("a node").node_id, 2);
     };
@@ -351,16 +351,16 @@ async fn a_read_that_hangs_moves_with_the_leadership() {
 async fn a_node_that_missed_a_deletion_does_not_answer_for_the_new_topic() {
     let cluster = with_topic().await;
     let core = cluster.core(1);
-    core.send(send(batch(2)), &context()).await.expect("sent");
+    core.call(send(batch(2)), &context()).await.expect("sent");
     cluster.group(0).state.lock().lagging.insert(3);
     recreate(&cluster, 3).await;
-    core.send(send(batch(5)), &context()).await.expect("sent");
+    core.call(send(batch(5)), &context()).await.expect("sent");
     let poll_node_3 = async || {
         let request = v1::PollRequest {
             at_node: Some(3),
             ..poll(At::Offset(0))
         };
-        let answer = core.poll(request, &context()).await;
+        let answer = core.call(request, &context()).await;
         answer
             .map(|answer| answer.next_offset)
             .map_err(|failure| failure.reason)
@@ -391,8 +391,8 @@ async fn a_waiting_poll_outlasts_a_replay_of_the_controller() {
         assert!(core.controller().topics.contains_key("t"));
         tokio::time::sleep(Duration::from_millis(10)).await;
         cluster.group(0).heal();
-        core.send(send(batch(1)), &context).await.expect("sent");
+        core.call(send(batch(1)), &context).await.expect("sent");
     };
-    let (answer, ()) = tokio::join!(core.poll(waiting, &context), replay);
+    let (answer, ()) = tokio::join!(core.call(waiting, &context), replay);
     assert_eq!(answer.expect("polled").next_offset, 1);
 }

@@ -58,7 +58,7 @@ async fn every_producer_gets_an_id_of_its_own_at_whatever_node() {
     let mut ids = BTreeSet::new();
     for n in 0..2_500 {
         let core = cluster.core(1 + n % 3);
-        let given = core.init_producer(named(""), &context()).await;
+        let given = core.call(named(""), &context()).await;
         let given = given.expect("an identity");
         assert_eq!((given.epoch, given.remembered_batches), (0, 32));
         assert!(ids.insert(given.producer_id), "{} twice", given.producer_id);
@@ -71,14 +71,14 @@ async fn a_name_has_one_id_and_rising_epochs() {
     let mut known = None;
     for (epoch, node) in [(0, 1), (1, 3), (2, 2)] {
         let core = cluster.core(node);
-        let given = core.init_producer(named("invoices"), &context()).await;
+        let given = core.call(named("invoices"), &context()).await;
         let given = given.expect("an identity");
         assert_eq!(given.epoch, epoch);
         assert_eq!(*known.get_or_insert(given.producer_id), given.producer_id);
     }
     let long = "n".repeat(MAX_PRODUCER_NAME_BYTES as usize + 1);
     let core = cluster.core(1);
-    let refused = core.init_producer(named(&long), &context()).await;
+    let refused = core.call(named(&long), &context()).await;
     let refused = refused.expect_err("too long");
     assert_eq!(refused.reason, Reason::InvalidArgument);
     assert!(refused.message.contains("250 bytes"), "{refused}");
@@ -93,7 +93,7 @@ async fn where_the_cluster_may_have_been_restored_ids_go_on_far_behind_those_kno
         let flag = &core.produce.ids_may_repeat;
         flag.store(maybe_restored, Ordering::Relaxed);
         let name = format!("of node {node}");
-        let given = core.init_producer(named(&name), &context()).await;
+        let given = core.call(named(&name), &context()).await;
         ids.push(given.expect("an identity").producer_id);
     }
     assert!(ids[1] > ids[0] + 1_000_000, "{ids:?}");
@@ -109,9 +109,9 @@ async fn nothing_of_producers_works_before_every_node_knows_of_them() {
     for (latest, reason) in refusals {
         cluster.say_versions(latest);
         let core = cluster.core(2);
-        let refused = core.init_producer(named(""), &context()).await;
+        let refused = core.call(named(""), &context()).await;
         assert_eq!(refused.expect_err("inactive").reason, reason);
-        let refused = core.send(stamped(1, 0), &context()).await;
+        let refused = core.call(stamped(1, 0), &context()).await;
         assert_eq!(refused.expect_err("inactive").reason, reason);
     }
 }
@@ -127,15 +127,15 @@ async fn a_node_that_lags_refuses_nothing_for_good_that_was_decided_long_ago() {
     let core = cluster.core(3);
     for leads in [1, 3] {
         controller.set_leader(Some(leads));
-        let refused = core.init_producer(named(""), &context()).await;
+        let refused = core.call(named(""), &context()).await;
         let refused = refused.expect_err("not known here");
         assert!(refused.reason.is_safe_to_retry(), "{refused}");
-        let refused = core.send(stamped(1, 0), &context()).await;
+        let refused = core.call(stamped(1, 0), &context()).await;
         let refused = refused.expect_err("not known here");
         assert!(refused.reason.is_safe_to_retry(), "{refused}");
         // At the controller's leader it is looked up again before a command is refused.
         let taken = Command::TakeProducerIds { count: 1 };
-        let refused = cluster.core(2).command(&taken, &context()).await;
+        let refused = cluster.core(2).control.command(&taken, &context()).await;
         let refused = refused.map(|answer| answer.producer.is_some());
         let tells = match &refused {
             Ok(granted) => *granted,
@@ -144,10 +144,8 @@ async fn a_node_that_lags_refuses_nothing_for_good_that_was_decided_long_ago() {
         assert!(tells, "{refused:?}");
     }
     controller.heal();
-    core.init_producer(named(""), &context())
-        .await
-        .expect("an identity");
-    core.send(stamped(1, 0), &context()).await.expect("stored");
+    core.call(named(""), &context()).await.expect("an identity");
+    core.call(stamped(1, 0), &context()).await.expect("stored");
 }
 
 #[tokio::test(start_paused = true)]
@@ -155,7 +153,7 @@ async fn a_repeat_is_answered_with_the_first_offsets_and_says_so() {
     let cluster = with_producers().await;
     let mut answers = Vec::new();
     for node in [1, 2, 3] {
-        let sent = cluster.core(node).send(stamped(1, 0), &context()).await;
+        let sent = cluster.core(node).call(stamped(1, 0), &context()).await;
         let sent = sent.expect("stored or found");
         answers.push((sent.base_offset, sent.base_timestamp_us, sent.duplicate));
     }
@@ -171,20 +169,20 @@ async fn a_repeat_is_answered_with_the_first_offsets_and_says_so() {
 async fn who_lost_its_name_stores_nothing_new_anywhere_and_hears_of_what_is_stored() {
     let cluster = with_producers().await;
     let core = cluster.core(1);
-    let first = core.init_producer(named("invoices"), &context()).await;
+    let first = core.call(named("invoices"), &context()).await;
     let id = first.expect("an identity").producer_id;
-    let stored = core.send(stamped(id, 0), &context()).await.expect("stored");
-    let second = core.init_producer(named("invoices"), &context()).await;
+    let stored = core.call(stamped(id, 0), &context()).await.expect("stored");
+    let second = core.call(named("invoices"), &context()).await;
     assert_eq!(second.expect("an identity").epoch, 1);
     for node in [1, 2, 3] {
         let core = cluster.core(node);
-        let again = core.send(stamped(id, 0), &context()).await;
+        let again = core.call(stamped(id, 0), &context()).await;
         let again = again.expect("it was stored before");
         assert_eq!(
             (again.base_offset, again.duplicate),
             (stored.base_offset, true)
         );
-        let refused = core.send(stamped(id, 1), &context()).await;
+        let refused = core.call(stamped(id, 1), &context()).await;
         let refused = refused.expect_err("its time is over");
         assert_eq!(refused.reason, Reason::ProducerFenced);
         assert_eq!(refused.facts, [("epoch".into(), "1".into())]);
@@ -212,7 +210,7 @@ async fn each_refusal_of_a_producer_has_its_reason_and_facts() {
     for (refusal, reason, fact) in cases {
         let log = cluster.group(1);
         log.state.lock().fail_next = Some(ProposeError::Producer(refusal));
-        let failure = cluster.core(3).send(stamped(1, 9), &context()).await;
+        let failure = cluster.core(3).call(stamped(1, 9), &context()).await;
         let failure = failure.expect_err("refused");
         assert_eq!(failure.reason, reason);
         let found = failure

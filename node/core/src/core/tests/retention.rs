@@ -9,7 +9,7 @@ const EVERY: Duration = Duration::from_secs(30);
 async fn with_five_segments() -> Arc<FakeCluster> {
     let cluster = with_topic().await;
     for _ in 0..5 {
-        let sent = cluster.core(1).send(send(batch(2)), &context()).await;
+        let sent = cluster.core(1).call(send(batch(2)), &context()).await;
         sent.expect("sent");
     }
     for node in 1..=3 {
@@ -33,7 +33,7 @@ async fn set_at(cluster: &FakeCluster, node: u64, settings: &[(&str, String)]) {
         accept_deletion: true,
         move_keys: false,
     };
-    let updated = cluster.core(node).update_topic(request, &context()).await;
+    let updated = cluster.core(node).call(request, &context()).await;
     updated.expect("updated");
     // Well before the next regular look.
     tokio::time::sleep(Duration::from_millis(10)).await;
@@ -52,10 +52,7 @@ async fn next_deletion(cluster: &FakeCluster) -> v1::NextDeletion {
         topic: "t".into(),
         ..Default::default()
     };
-    let answer = cluster
-        .core(3)
-        .describe_partitions(request, &context())
-        .await;
+    let answer = cluster.core(3).call(request, &context()).await;
     let partition = answer.expect("described").partitions.remove(0);
     assert_eq!((partition.commit_offset, partition.end_offset), (10, 10));
     partition.next_deletion.expect("from the leader")
@@ -65,7 +62,7 @@ async fn next_deletion(cluster: &FakeCluster) -> v1::NextDeletion {
 async fn a_check_lists_a_few_segments_and_still_counts_and_deletes_any_number() {
     let cluster = with_five_segments().await;
     for _ in 5..40 {
-        let sent = cluster.core(1).send(send(batch(2)), &context()).await;
+        let sent = cluster.core(1).call(send(batch(2)), &context()).await;
         sent.expect("sent");
     }
     let size = segment_bytes(&cluster);
@@ -89,7 +86,7 @@ async fn changed_settings_are_looked_at_right_away() {
     tokio::time::sleep(3 * EVERY).await;
     assert_eq!(trims(&cluster), [6]);
     tokio::time::sleep(EVERY / 2).await;
-    let sent = cluster.core(3).send(send(batch(2)), &context()).await;
+    let sent = cluster.core(3).call(send(batch(2)), &context()).await;
     sent.expect("sent");
     // A log that has begun a segment isn't left alone until the next regular look.
     tokio::time::sleep(Duration::from_secs(2)).await;
@@ -176,7 +173,7 @@ async fn what_a_late_check_notes_of_a_deleted_partition_is_dropped() {
     let noted = core.retention.active.lock().clone();
     assert_eq!(noted.len(), 1);
     let request = v1::DeleteTopicRequest { name: "t".into() };
-    core.delete_topic(request, &context()).await.expect("gone");
+    core.call(request, &context()).await.expect("gone");
     tokio::time::sleep(Duration::from_millis(10)).await;
     core.retention.active.lock().extend(noted);
     tokio::time::sleep(EVERY).await;
@@ -204,7 +201,7 @@ async fn a_leader_that_has_missed_a_change_deletes_nothing_and_says_why() {
         "nothing is due"
     );
     for _ in 5..8 {
-        let sent = cluster.core(1).send(send(batch(2)), &context()).await;
+        let sent = cluster.core(1).call(send(batch(2)), &context()).await;
         sent.expect("writes go on");
     }
     tokio::time::sleep(2 * EVERY).await;
@@ -220,10 +217,7 @@ async fn a_leader_that_has_missed_a_change_deletes_nothing_and_says_why() {
         topic: "t".into(),
         ..Default::default()
     };
-    let described = cluster
-        .core(3)
-        .describe_partitions(request, &context())
-        .await;
+    let described = cluster.core(3).call(request, &context()).await;
     let next = described
         .expect("described")
         .partitions
@@ -245,7 +239,7 @@ async fn a_trim_that_waited_follows_the_next_catch_up() {
     let size = segment_bytes(&cluster);
     set(&cluster, &[("retention_bytes", (5 * size).to_string())]).await;
     cluster.group(0).set_leader(None);
-    let sent = cluster.core(1).send(send(batch(2)), &context()).await;
+    let sent = cluster.core(1).call(send(batch(2)), &context()).await;
     sent.expect("sent");
     tokio::time::sleep(EVERY / 3).await;
     assert!(trims(&cluster).is_empty());
@@ -261,7 +255,7 @@ async fn a_replay_of_the_controller_brings_no_earlier_limit_back() {
     let with_low_limit = cluster.group(0).state.lock().batches.len();
     set(&cluster, &[("retention_bytes", "1GiB".into())]).await;
     for _ in 0..5 {
-        let sent = cluster.core(1).send(send(batch(2)), &context()).await;
+        let sent = cluster.core(1).call(send(batch(2)), &context()).await;
         sent.expect("sent");
     }
     tokio::spawn(retention::run(cluster.core(1), EVERY));
@@ -286,7 +280,7 @@ async fn a_pass_asks_the_controller_once_and_only_if_it_trims() {
             partition,
             ..send(batch(2))
         };
-        let sent = cluster.core(1).send(request, &context()).await;
+        let sent = cluster.core(1).call(request, &context()).await;
         sent.expect("sent");
     }
     cluster.group(0).state.lock().read_indexes = 0;

@@ -2,18 +2,14 @@
 
 use super::*;
 use crate::core::{Core, Items, Polled};
-use crate::request::Caller;
+use crate::request::{Caller, Identity};
 use futures_util::StreamExt;
 use imprint_proto::v1::send_stream_response::Kind;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
 fn caller() -> Caller {
-    Caller {
-        listener: "default".into(),
-        connection: None,
-        ends: None,
-    }
+    Caller::new(Identity::Node)
 }
 
 /// A client's end of a SendStream.
@@ -26,7 +22,7 @@ impl Sending {
     /// Opens a stream to partition 0 of "t" and takes the first answer.
     async fn open(core: &Arc<Core>) -> (Self, v1::SendStreamOpened) {
         let (requests, read) = mpsc::unbounded_channel();
-        let answers = core.send_stream(UnboundedReceiverStream::new(read), caller());
+        let answers = core.open_send_stream(Box::pin(UnboundedReceiverStream::new(read)), caller());
         let mut sending = Self {
             requests,
             answers: answers.expect("a place"),
@@ -225,7 +221,7 @@ async fn a_stopping_node_answers_what_is_under_way_and_ends_its_streams() {
     let (mut sending, _) = Sending::open(&core).await;
     let mut reading = subscribe(&core, At::First(true));
     let (_requests, read) = mpsc::unbounded_channel();
-    let polls = core.poll_stream(UnboundedReceiverStream::new(read), caller());
+    let polls = core.open_poll_stream(Box::pin(UnboundedReceiverStream::new(read)), caller());
     let mut polls = polls.expect("a place");
     cluster.group(1).outcomes_held.send_replace(true);
     sending.send(batch(1));
@@ -259,7 +255,7 @@ fn subscribe(core: &Arc<Core>, at: At) -> Reading {
 }
 
 fn subscribe_with(core: &Arc<Core>, request: v1::SubscribeRequest) -> Reading {
-    core.subscribe(request, caller()).expect("a place")
+    core.open_subscription(request, caller()).expect("a place")
 }
 
 async fn read(reading: &mut Reading) -> Vec<u64> {
@@ -273,7 +269,7 @@ async fn a_subscription_catches_up_and_then_follows_from_every_node() {
     create(&cluster, 1, "t", 1, 2).await;
     let core = cluster.core(1);
     for _ in 0..10 {
-        core.send(send(batch(2)), &context()).await.expect("sent");
+        core.call(send(batch(2)), &context()).await.expect("sent");
     }
     for node in 1..=3 {
         let request = v1::SubscribeRequest {
@@ -287,7 +283,7 @@ async fn a_subscription_catches_up_and_then_follows_from_every_node() {
         while (seen.len() as u64) < end {
             seen.extend(read(&mut reading).await);
         }
-        core.send(send(batch(2)), &context()).await.expect("sent");
+        core.call(send(batch(2)), &context()).await.expect("sent");
         while (seen.len() as u64) < end + 2 {
             seen.extend(read(&mut reading).await);
         }
@@ -316,7 +312,7 @@ async fn a_subscription_ends_with_the_reason() {
     let cluster = with_topic().await;
     let core = cluster.core(2);
     for _ in 0..4 {
-        core.send(send(batch(1)), &context()).await.expect("sent");
+        core.call(send(batch(1)), &context()).await.expect("sent");
     }
     cluster.group(1).state.lock().start = 3;
     let mut trimmed = subscribe(&core, At::Offset(1));
@@ -331,11 +327,11 @@ async fn a_subscription_ends_with_the_reason() {
         ..poll(At::Last(0))
     };
     let polling = Arc::clone(&core);
-    let polling = tokio::spawn(async move { polling.poll(waiting, &short(60_000)).await });
+    let polling = tokio::spawn(async move { polling.call(waiting, &short(60_000)).await });
     settled().await;
     let started = tokio::time::Instant::now();
     let request = v1::DeleteTopicRequest { name: "t".into() };
-    core.delete_topic(request, &context()).await.expect("gone");
+    core.call(request, &context()).await.expect("gone");
     for reading in &mut reading {
         let failure = reading.next().await.expect("an end").expect_err("deleted");
         assert_eq!(failure.reason, Reason::TopicNotFound);
@@ -351,7 +347,7 @@ async fn a_slow_subscription_does_not_go_on_in_a_re_created_topic() {
     let core = cluster.core(1);
     let fill = async || {
         for _ in 0..8 {
-            core.send(send(batch(1)), &context()).await.expect("sent");
+            core.call(send(batch(1)), &context()).await.expect("sent");
         }
     };
     fill().await;
@@ -375,7 +371,7 @@ async fn a_reader_that_takes_nothing_holds_two_answers() {
     let core = cluster.core(1);
     let large = large_batch(1 << 20);
     for _ in 0..8 {
-        let sent = core.send(send(large.clone()), &context()).await;
+        let sent = core.call(send(large.clone()), &context()).await;
         sent.expect("sent");
     }
     let mut reading = subscribe(&core, At::First(true));
@@ -393,7 +389,7 @@ async fn polls_of_one_stream_are_answered_as_they_are_ready() {
     let cluster = with_topic().await;
     let core = cluster.core(3);
     let (requests, read) = mpsc::unbounded_channel();
-    let answers = core.poll_stream(UnboundedReceiverStream::new(read), caller());
+    let answers = core.open_poll_stream(Box::pin(UnboundedReceiverStream::new(read)), caller());
     let mut answers = answers.expect("a place");
     let ask = |id, poll| {
         let poll = Some(poll);
@@ -412,7 +408,7 @@ async fn polls_of_one_stream_are_answered_as_they_are_ready() {
     let reason = refused.result.expect_err("past the end").reason;
     assert_eq!((refused.id, reason), (8, Reason::OffsetOutOfRange));
     assert_eq!(next().await.id, 9);
-    let sent = cluster.core(1).send(send(batch(2)), &context()).await;
+    let sent = cluster.core(1).call(send(batch(2)), &context()).await;
     sent.expect("sent");
     let woken = next().await;
     assert_eq!(woken.id, 7);
@@ -428,7 +424,7 @@ async fn readers_leave_the_places_of_producers_free() {
     let core = cluster.core(1);
     let places = core.limits().read_streams;
     let readers: Vec<_> = (0..places).map(|_| subscribe(&core, At::Last(0))).collect();
-    let refused = core.subscribe(v1::SubscribeRequest::default(), caller());
+    let refused = core.open_subscription(v1::SubscribeRequest::default(), caller());
     let refused = refused.err().expect("no place is left");
     assert_eq!(refused.reason, Reason::OverloadedCalls);
     let (mut sending, _) = Sending::open(&core).await;
@@ -448,7 +444,7 @@ async fn a_thousand_waiters_are_woken_by_their_own_offset() {
             max_wait_ms: 20_000,
             ..poll(At::Offset(offset))
         };
-        tokio::spawn(async move { core.poll(request, &short(60_000)).await })
+        tokio::spawn(async move { core.call(request, &short(60_000)).await })
     };
     for node in [1, 2] {
         let core = cluster.core(node);
@@ -457,7 +453,7 @@ async fn a_thousand_waiters_are_woken_by_their_own_offset() {
         let now: Vec<_> = (0..500).map(|_| wait_for(&core, first)).collect();
         cluster.group(1).state.lock().lagging.insert(node);
         settled().await;
-        let sent = cluster.core(3).send(send(batch(1)), &context()).await;
+        let sent = cluster.core(3).call(send(batch(1)), &context()).await;
         sent.expect("sent");
         let later: Vec<_> = (0..500).map(|_| wait_for(&core, first + 1)).collect();
         settled().await;
@@ -471,7 +467,7 @@ async fn a_thousand_waiters_are_woken_by_their_own_offset() {
         assert!(later.iter().all(|poll| !poll.is_finished()));
         cluster
             .core(3)
-            .send(send(batch(1)), &context())
+            .call(send(batch(1)), &context())
             .await
             .expect("sent");
         for poll in later {
@@ -492,7 +488,7 @@ async fn times_and_epochs_are_found_from_every_node() {
         if offset == 2 {
             group.set_leader(Some(2));
         }
-        let sent = cluster.core(3).send(send(batch(1)), &context()).await;
+        let sent = cluster.core(3).call(send(batch(1)), &context()).await;
         assert_eq!(sent.expect("sent").base_offset, offset);
     }
     for node in 1..=3 {
@@ -505,7 +501,7 @@ async fn times_and_epochs_are_found_from_every_node() {
                 timestamp_us,
                 ..v1::OffsetForTimeRequest::default()
             };
-            let answer = core.offset_for_time(request, &context()).await;
+            let answer = core.call(request, &context()).await;
             let expected = v1::TimeOffset {
                 partition: 0,
                 offset,
@@ -523,7 +519,7 @@ async fn times_and_epochs_are_found_from_every_node() {
                 partition: 0,
                 epoch: asked,
             };
-            let answer = core.offset_for_epoch(request, &context()).await;
+            let answer = core.call(request, &context()).await;
             let expected = v1::OffsetForEpochResponse { epoch, end_offset };
             assert_eq!(answer.expect("found"), expected, "epoch {asked}");
         }
@@ -544,10 +540,10 @@ async fn a_search_by_time_finds_no_older_batch_that_is_committed_meanwhile() {
     let writes = async {
         for _ in 0..10 {
             tokio::time::sleep(Duration::from_millis(30)).await;
-            core.send(send(batch(1)), &context).await.expect("sent");
+            core.call(send(batch(1)), &context).await.expect("sent");
         }
     };
-    let (answer, ()) = tokio::join!(core.offset_for_time(request, &context), writes);
+    let (answer, ()) = tokio::join!(core.call(request, &context), writes);
     assert!(!answer.expect("answered").offsets[0].found);
 }
 
@@ -558,7 +554,7 @@ async fn a_replica_that_lags_does_not_take_its_own_end_for_the_end_of_the_log() 
     group.state.lock().lagging.insert(3);
     for stamp in [2, 4] {
         group.state.lock().time_us = stamp;
-        let sent = cluster.core(1).send(send(batch(1)), &context()).await;
+        let sent = cluster.core(1).call(send(batch(1)), &context()).await;
         sent.expect("two are up to date");
     }
     for (timestamp_us, offset, found) in [(0, 0, true), (3, 1, true), (9, 2, false)] {
@@ -567,7 +563,7 @@ async fn a_replica_that_lags_does_not_take_its_own_end_for_the_end_of_the_log() 
             timestamp_us,
             ..v1::OffsetForTimeRequest::default()
         };
-        let answer = cluster.core(3).offset_for_time(request, &context()).await;
+        let answer = cluster.core(3).call(request, &context()).await;
         let answer = answer.expect("the leader is asked").offsets;
         assert_eq!(
             (answer[0].offset, answer[0].found),
@@ -583,7 +579,7 @@ async fn an_answer_says_how_stale_it_is() {
     cluster.group(1).state.lock().lagging.insert(3);
     for (node, staleness) in [(1, 0), (2, 7), (3, u64::MAX)] {
         let core = cluster.core(node);
-        let answer = core.poll(poll(At::First(true)), &context()).await;
+        let answer = core.call(poll(At::First(true)), &context()).await;
         assert_eq!(answer.expect("polled").staleness_ms, staleness);
     }
 }
@@ -602,16 +598,16 @@ async fn a_stale_replica_leaves_a_compacted_topic_to_the_others() {
         move_keys: false,
     };
     let stale = cluster.core(3);
-    stale.update_topic(compact, &context()).await.expect("set");
+    stale.call(compact, &context()).await.expect("set");
     cluster.group(1).state.lock().lagging.insert(3);
     let at = |at_node| v1::PollRequest {
         at_node,
         ..poll(At::First(true))
     };
-    let refused = stale.poll(at(Some(3)), &context()).await;
+    let refused = stale.call(at(Some(3)), &context()).await;
     assert_eq!(refused.expect_err("stale").reason, Reason::ReplicaNotOpen);
     for at_node in [None, Some(2)] {
-        let answer = stale.poll(at(at_node), &context()).await.expect("polled");
+        let answer = stale.call(at(at_node), &context()).await.expect("polled");
         assert!(answer.staleness_ms <= 7);
     }
 }
@@ -620,14 +616,14 @@ async fn a_stale_replica_leaves_a_compacted_topic_to_the_others() {
 async fn a_stream_of_many_polls_reads_only_a_few_ahead_of_its_client() {
     let cluster = with_topic().await;
     let (core, large) = (cluster.core(1), batch(2000));
-    core.send(send(large.clone()), &context())
+    core.call(send(large.clone()), &context())
         .await
         .expect("sent");
     let requests = (0..100).map(|id| {
         let poll = Some(poll(At::Offset(0)));
         Ok(v1::PollStreamRequest { id, poll })
     });
-    let caller = crate::request::context::Caller::new(crate::request::context::Identity::Node);
+    let caller = crate::request::Caller::new(crate::request::Identity::Node);
     let answers = core
         .fetch
         .poll_stream(futures_util::stream::iter(requests), caller);

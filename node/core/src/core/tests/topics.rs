@@ -17,10 +17,7 @@ async fn topics_are_created_listed_and_deleted() {
         ..Default::default()
     };
     loop {
-        let page = core
-            .list_topics(request.clone(), &context())
-            .await
-            .expect("page");
+        let page = core.call(request.clone(), &context()).await.expect("page");
         names.extend(page.topics.into_iter().map(|topic| topic.name));
         if page.next_page_token.is_empty() {
             break;
@@ -33,29 +30,20 @@ async fn topics_are_created_listed_and_deleted() {
         partitions: 1,
         ..Default::default()
     };
-    let failure = core
-        .create_topic(again, &context())
-        .await
-        .expect_err("exists");
+    let failure = core.call(again, &context()).await.expect_err("exists");
     assert_eq!(failure.reason, Reason::TopicExists);
     let delete = v1::DeleteTopicRequest { name: "a".into() };
-    core.delete_topic(delete.clone(), &context())
+    core.call(delete.clone(), &context())
         .await
         .expect("deleted");
-    let failure = core
-        .delete_topic(delete, &context())
-        .await
-        .expect_err("gone");
+    let failure = core.call(delete, &context()).await.expect_err("gone");
     assert_eq!(failure.reason, Reason::TopicNotFound);
     let bad = v1::CreateTopicRequest {
         name: "x/y".into(),
         partitions: 1,
         ..Default::default()
     };
-    let failure = core
-        .create_topic(bad, &context())
-        .await
-        .expect_err("bad name");
+    let failure = core.call(bad, &context()).await.expect_err("bad name");
     assert_eq!(failure.field.expect("field").0, "name");
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert_eq!(cluster.nodes[0].core_groups(), BTreeSet::from([1, 2, 5, 6]));
@@ -67,13 +55,13 @@ async fn a_node_that_has_just_started_lists_nothing_rather_than_no_topics() {
     let cluster = FakeCluster::start(3).await;
     cluster.down.lock().extend([1, 2]);
     let (core, request) = (cluster.core(3), v1::ListTopicsRequest::default());
-    let listed = core.list_topics(request.clone(), &short(3_000)).await;
+    let listed = core.call(request.clone(), &short(3_000)).await;
     listed.expect_err("no leader tells what there is");
     cluster.down.lock().clear();
-    let listed = core.list_topics(request.clone(), &context()).await;
+    let listed = core.call(request.clone(), &context()).await;
     assert!(listed.expect("it has caught up").topics.is_empty());
     cluster.down.lock().extend([1, 2]);
-    let listed = core.list_topics(request, &short(3_000)).await;
+    let listed = core.call(request, &short(3_000)).await;
     listed.expect("what it has known is worth telling");
 }
 
@@ -94,17 +82,14 @@ async fn replicas_are_described_and_compared() {
     let cluster = with_topic().await;
     cluster
         .core(1)
-        .send(send(batch(3)), &context())
+        .call(send(batch(3)), &context())
         .await
         .expect("sent");
     let request = v1::DescribePartitionsRequest {
         topic: "t".into(),
         ..Default::default()
     };
-    let described = cluster
-        .core(2)
-        .describe_partitions(request.clone(), &context())
-        .await;
+    let described = cluster.core(2).call(request.clone(), &context()).await;
     let partition = described.expect("described").partitions.remove(0);
     assert_eq!((partition.partition_id, partition.leader_node), (1, 1));
     assert!(
@@ -116,7 +101,7 @@ async fn replicas_are_described_and_compared() {
     let all = v1::VerifyRequest::default();
     let verified = cluster
         .core(3)
-        .verify(all.clone(), &context())
+        .call(all.clone(), &context())
         .await
         .expect("verified");
     assert!(verified.partitions[0].equal, "{:?}", verified.partitions[0]);
@@ -124,15 +109,12 @@ async fn replicas_are_described_and_compared() {
     cluster.down.lock().insert(2);
     let verified = cluster
         .core(3)
-        .verify(all, &context())
+        .call(all, &context())
         .await
         .expect("answered");
     assert!(!verified.partitions[0].equal);
     assert!(verified.partitions[0].problem.contains("node 2"));
-    let described = cluster
-        .core(1)
-        .describe_partitions(request, &context())
-        .await;
+    let described = cluster.core(1).call(request, &context()).await;
     let replicas = described.expect("described").partitions.remove(0).replicas;
     assert_eq!(replicas.iter().filter(|r| r.reachable).count(), 2);
     let status = cluster.core(1).status("default");
@@ -156,7 +138,7 @@ async fn text_goes_the_same_way() {
     };
     cluster
         .core(2)
-        .send_text(request, &context())
+        .call(request, &context())
         .await
         .expect("sent");
     let request = v1::PollTextRequest {
@@ -169,7 +151,7 @@ async fn text_goes_the_same_way() {
     };
     let answer = cluster
         .core(3)
-        .poll_text(request, &context())
+        .call(request, &context())
         .await
         .expect("polled");
     assert_eq!(answer.next_offset, 2);
@@ -185,7 +167,7 @@ async fn text_goes_the_same_way() {
     };
     let failure = cluster
         .core(2)
-        .send_text(empty, &context())
+        .call(empty, &context())
         .await
         .expect_err("no messages");
     assert_eq!(failure.reason, Reason::InvalidArgument);
@@ -223,7 +205,7 @@ async fn a_burst_of_changes_does_not_put_off_the_next_attempt_to_open_a_replica(
             set: [("retention_ms".into(), format!("{days}d"))].into(),
             ..Default::default()
         };
-        core.update_topic(request, &context()).await.expect("set");
+        core.call(request, &context()).await.expect("set");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert!(cluster.nodes[2].open_groups().is_empty());

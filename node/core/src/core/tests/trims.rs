@@ -27,14 +27,14 @@ async fn trim_at(
     request: v1::TrimPartitionRequest,
 ) -> Result<v1::TrimPartitionResponse, Failure> {
     let context = context();
-    cluster.core(node).trim_partition(request, &context).await
+    cluster.core(node).call(request, &context).await
 }
 
 /// Offsets 0..10 in five batches.
 async fn with_ten() -> Arc<FakeCluster> {
     let cluster = with_topic().await;
     for _ in 0..5 {
-        let sent = cluster.core(1).send(send(batch(2)), &context()).await;
+        let sent = cluster.core(1).call(send(batch(2)), &context()).await;
         sent.expect("sent");
     }
     cluster
@@ -45,7 +45,7 @@ async fn settings_change_through_any_node() {
     let cluster = with_topic().await;
     let core = cluster.core(3);
     let first = core
-        .update_topic(update(&[("retention_ms", "7d")], &[]), &context())
+        .call(update(&[("retention_ms", "7d")], &[]), &context())
         .await;
     let settings = first.expect("updated").topic.expect("topic").settings;
     assert_eq!(settings["retention_ms"], "604800000");
@@ -55,18 +55,18 @@ async fn settings_change_through_any_node() {
         name: "t".into(),
         ..Default::default()
     };
-    let seen = core.get_topic(request, &context()).await.expect("topic");
+    let seen = core.call(request, &context()).await.expect("topic");
     assert_eq!(seen.topic.expect("topic").settings, settings);
     let change = update(
         &[("segment_bytes", "2MiB"), ("retention_bytes", "1GiB")],
         &["retention_ms"],
     );
-    let second = core.update_topic(change, &context()).await;
+    let second = core.call(change, &context()).await;
     let settings = second.expect("updated").topic.expect("topic").settings;
     assert_eq!(settings.get("retention_ms"), None);
     assert_eq!(settings["segment_bytes"], "2097152");
     let change = update(&[], &["segment_bytes"]);
-    let third = core.update_topic(change, &context()).await;
+    let third = core.call(change, &context()).await;
     let settings = third.expect("updated").topic.expect("topic").settings;
     assert_eq!(settings["segment_bytes"], "1048576");
     assert_eq!(settings["retention_bytes"], "1073741824");
@@ -88,7 +88,7 @@ async fn a_bad_change_names_its_field_and_changes_nothing() {
         ),
         (update(&[], &[]), "set"),
     ] {
-        let refused = cluster.core(2).update_topic(change, &context()).await;
+        let refused = cluster.core(2).call(change, &context()).await;
         let failure = refused.expect_err("refused");
         assert_eq!(failure.reason, Reason::InvalidArgument);
         assert_eq!(failure.field.expect("field").0, field);
@@ -99,7 +99,7 @@ async fn a_bad_change_names_its_field_and_changes_nothing() {
         name: "u".into(),
         ..update(&[("retention_ms", "1d")], &[])
     };
-    let failure = cluster.core(2).update_topic(missing, &context()).await;
+    let failure = cluster.core(2).call(missing, &context()).await;
     assert_eq!(failure.expect_err("no topic").reason, Reason::TopicNotFound);
 }
 
@@ -129,13 +129,13 @@ async fn a_trim_moves_the_start_up_and_never_down() {
     let failure = above.expect_err("above the commit point");
     assert_eq!(failure.reason, Reason::OffsetOutOfRange);
     assert_eq!(failure.range, Some((10, 10)));
-    let sent = cluster.core(2).send(send(batch(1)), &context()).await;
+    let sent = cluster.core(2).call(send(batch(1)), &context()).await;
     assert_eq!(sent.expect("sent").base_offset, 10);
     for node in 1..=3 {
         let core = cluster.core(node);
-        let below = core.poll(poll(At::Offset(9)), &context()).await;
+        let below = core.call(poll(At::Offset(9)), &context()).await;
         assert_eq!(below.expect_err("below").range, Some((10, 11)));
-        let first = core.poll(poll(At::First(true)), &context()).await;
+        let first = core.call(poll(At::First(true)), &context()).await;
         assert_eq!(offsets(first.expect("polled").batches), [10]);
     }
 }
@@ -173,7 +173,7 @@ async fn times_and_counts_become_offsets_and_a_dry_run_changes_nothing() {
 async fn partitions_of_a_topic_are_trimmed_each_by_itself() {
     let cluster = FakeCluster::start(3).await;
     create(&cluster, 1, "t", 2, 1).await;
-    let sent = cluster.core(1).send(send(batch(3)), &context()).await;
+    let sent = cluster.core(1).call(send(batch(3)), &context()).await;
     sent.expect("sent");
     let request = v1::TrimTopicRequest {
         topic: "t".into(),
@@ -182,10 +182,7 @@ async fn partitions_of_a_topic_are_trimmed_each_by_itself() {
         }),
         ..v1::TrimTopicRequest::default()
     };
-    let answer = cluster
-        .core(3)
-        .trim_topic(request.clone(), &context())
-        .await;
+    let answer = cluster.core(3).call(request.clone(), &context()).await;
     let partitions = answer.expect("answered").partitions;
     assert_eq!(
         (partitions[0].start_offset, partitions[0].reason.as_str()),
@@ -197,7 +194,7 @@ async fn partitions_of_a_topic_are_trimmed_each_by_itself() {
         partitions: vec![2],
         ..request
     };
-    let failure = cluster.core(3).trim_topic(named, &context()).await;
+    let failure = cluster.core(3).call(named, &context()).await;
     assert_eq!(
         failure.expect_err("no partition").reason,
         Reason::PartitionNotFound

@@ -15,7 +15,7 @@ use crate::{
         verifier::{coordinator_unavailable, has_ended},
     },
     failure::{Failure, Reason, Subreason},
-    request::context::CallContext,
+    request::CallContext,
     support::suggest::suggest,
     transactions::{
         Action, AddParticipants, PARTITIONS, Participant, ProducerEpoch, Shard, Transaction,

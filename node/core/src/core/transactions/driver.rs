@@ -16,7 +16,7 @@ use crate::{
     },
     failure::Failure,
     replicated::StateMachine as _,
-    request::context::CallContext,
+    request::CallContext,
     retention::{RetentionState, format, is_expired},
     support::fan_out::join_all,
     transactions::{AbortOpen, Action, Complete, Expire, Transaction, TransactionsState},

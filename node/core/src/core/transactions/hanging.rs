@@ -10,13 +10,13 @@ use crate::{
     core::{
         Hosted, forwarded,
         routing::{
-            leader::{Effect, confirm_leader, propose_failure, transaction_failure},
+            leader::{Effect, confirm_leader, propose_failure},
             query::questions,
         },
         verifier::has_ended,
     },
     failure::{Failure, Reason, Subreason},
-    request::context::CallContext,
+    request::CallContext,
     transactions::{AbortOpen, Action, Expire, Phase, forced_abort},
 };
 use imprint_proto::{envelope, envelope_enum};
@@ -113,10 +113,8 @@ impl Transactions {
         if let Some(ticket) = replica.ticket_for(&batch) {
             batch = batch.with_ticket(ticket);
         }
-        let appended = replica.append(batch, None, context.deadline).await;
-        appended
-            .map_err(propose_failure)?
-            .map_err(transaction_failure)?;
+        let appended = replica.propose(batch, None, context.deadline).await;
+        appended.map_err(propose_failure)?;
         tracing::warn!(
             topic = found.topic.name,
             partition = found.index,

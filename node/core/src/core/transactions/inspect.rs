@@ -12,7 +12,7 @@ use crate::{
         lookup::{Found, all_partitions, partitions_of},
     },
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     transactions::{Phase, Transaction, TransactionsState, not_found},
     version::KAFKA_PARITY,
 };

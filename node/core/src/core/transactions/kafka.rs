@@ -7,7 +7,7 @@ use super::{Coordinator, Transactions, calls::Act, coordinator::wait_marked};
 use crate::{
     core::verifier::has_ended,
     failure::{Failure, Reason, Subreason},
-    request::context::CallContext,
+    request::CallContext,
     transactions::{Action, AddParticipants, End, Init, Phase, ProducerEpoch, Transaction},
     version::KAFKA_PARITY,
 };

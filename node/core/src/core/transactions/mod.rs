@@ -36,7 +36,7 @@ use super::{
 use crate::{
     failure::{Failure, Subreason},
     replicated::StateMachine,
-    request::context::CallContext,
+    request::CallContext,
     transactions::{Action, TransactionsState},
 };
 use bytes::Bytes;

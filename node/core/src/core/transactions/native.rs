@@ -5,7 +5,7 @@ use crate::{
     access::{Resource, Right},
     consumer_groups::pending::AnyCommit,
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     transactions::{AbortOpen, Action, End, Init, ProducerEpoch},
 };
 use imprint_proto::{batch::MAX_PRODUCER_EPOCH, v1};

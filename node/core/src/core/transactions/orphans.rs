@@ -7,7 +7,7 @@ use crate::{
         Hosted,
         verifier::{CUT_FACT, VerifyTransaction},
     },
-    request::context::CallContext,
+    request::CallContext,
     transactions::ProducerEpoch,
 };
 use imprint_proto::ids::GroupId;

@@ -12,15 +12,11 @@ use crate::{
     },
     core::{
         Confirmation,
-        routing::{
-            leader::{propose_failure, transaction_failure},
-            lookup::Found,
-            query::questions,
-        },
+        routing::{leader::propose_failure, lookup::Found, query::questions},
         verifier::VerifyTransaction,
     },
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     support::fan_out::join_all,
     transactions::ProducerEpoch,
 };
@@ -139,9 +135,8 @@ impl Transactions {
             .verifier
             .verify_batch(batch, replica.as_ref(), confirmation, context)
             .await?;
-        let appended = replica.append(batch, None, context.deadline).await;
-        let appended = appended.map_err(propose_failure)?;
-        appended.map(drop).map_err(transaction_failure)
+        let appended = replica.propose(batch, None, context.deadline).await;
+        appended.map(drop).map_err(propose_failure)
     }
 }
 

@@ -11,7 +11,7 @@ use crate::{
     controller::{kafka_access::ChangeBindings, mutation::Mutation},
     core::access::{Need, Rule},
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
 };
 use imprint_proto::v1;

@@ -14,7 +14,7 @@ use crate::{
     },
     core::forwarded,
     failure::{Failure, Reason, Subreason},
-    request::context::CallContext,
+    request::CallContext,
     support::fan_out::join_all,
     version::CLUSTER_SETTINGS,
 };

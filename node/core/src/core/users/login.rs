@@ -17,7 +17,7 @@ use crate::{
     },
     failure::{Failure, Reason},
     oidc::{Refusal, Verified},
-    request::context::CallContext,
+    request::CallContext,
     support::text_file,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};

@@ -24,7 +24,7 @@ use crate::{
         routing::{Router, query::replica_query},
     },
     failure::{Failure, Subreason},
-    request::context::CallContext,
+    request::CallContext,
     support::fan_out::join_all,
     version::{BACKUP_RIGHT, KAFKA_ACCESS},
 };
@@ -382,7 +382,6 @@ impl UserAdmin {
     }
 
     /// Whether [`UserAdmin::change_users`] would succeed for a caller who has its right.
-    #[doc(hidden)]
     pub async fn validate_change(
         &self,
         change: impl Mutation,

@@ -7,7 +7,7 @@ use crate::{
     access::{Resource, Right},
     core::routing::lookup::Found,
     failure::{Failure, Subreason},
-    request::context::CallContext,
+    request::CallContext,
     transactions::ProducerEpoch,
 };
 use imprint_proto::{

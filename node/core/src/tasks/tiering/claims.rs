@@ -12,7 +12,7 @@ use crate::{
         tiering::PauseTiering,
     },
     core::{CONTROLLER, Core, duties::Work},
-    request::context::CallContext,
+    request::CallContext,
     tiering::{
         SECOND_OWNER,
         ownership::{self, Mark, Place},

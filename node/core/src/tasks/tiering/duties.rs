@@ -98,7 +98,7 @@ impl Duty for Upload {
         let (roll, adopts) = (self.roll(visit), || may_write() && visit.is_tiered());
         let adopted = self.adoption.run(visit, |_| roll, &adopts).await;
         // Uploads free the disk space that adoption may lack.
-        let upload = history.upload_below(term, &prefix, visit.compressed_below(), &is_wanted);
+        let upload = history.upload(term, &prefix, visit.compressed_below(), &is_wanted);
         if upload.await? == 0 {
             return adopted.map(|()| VISIT_EVERY);
         }
@@ -159,7 +159,7 @@ impl Duty for Evict {
             is_due.store(is_protected(prepare), Relaxed);
             false
         };
-        let mut evicted = history.evict_protected(keep.clone(), &note_due).await;
+        let mut evicted = history.evict(keep.clone(), &note_due).await;
         if is_due.into_inner() {
             let mut causes = Vec::new();
             causes.extend(age_us.map(|us| format!("local_retention_ms={}", us / 1000)));
@@ -182,7 +182,7 @@ impl Duty for Evict {
             // A download may come between two files. The next visit confirms the settings again.
             let until = Instant::now() + CONFIRMATION_LASTS;
             let may_go = |prepare| Instant::now() < until && is_protected(prepare);
-            evicted = history.evict_protected(keep, &may_go).await;
+            evicted = history.evict(keep, &may_go).await;
             has_more = Instant::now() >= until;
             let offsets = from..visit.replica.local_start();
             if !offsets.is_empty() && !causes.is_empty() {

@@ -13,7 +13,7 @@ use super::patrol::{RETRY_AFTER_MAX, VISIT_EVERY, patrol};
 use crate::{
     config::keys,
     core::{CONTROLLER, Core, duties::Work},
-    request::context::CallContext,
+    request::CallContext,
     tiering::{self, Guarded, probe, writable_prefix},
 };
 use duties::{Evict, Sweep, Upload};

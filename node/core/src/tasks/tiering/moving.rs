@@ -8,7 +8,7 @@ use crate::{
     controller::custody::{ReportMove, StartMove},
     core::{CONTROLLER, Core, VerifyCopy},
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
     tiering::may_have_objects,
 };
 use futures_util::{StreamExt, stream};

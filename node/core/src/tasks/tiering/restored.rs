@@ -7,7 +7,7 @@ use super::{CONTROLLER_TIMEOUT, VISIT_EVERY, catch_up};
 use crate::{
     controller::tiering::PauseTiering,
     core::Core,
-    request::context::CallContext,
+    request::CallContext,
     tiering::PAUSED,
     version::{self, TIERING},
 };

@@ -8,7 +8,7 @@ use crate::{
     },
     core::Core,
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::v1;
 use serde_json::{Value, json};

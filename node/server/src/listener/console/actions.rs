@@ -7,7 +7,7 @@ use crate::{
     controller::settings::TRANSACTIONS,
     core::{Core, calls::Unary},
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     version,
 };
 use imprint_proto::v1::{self, position::At};

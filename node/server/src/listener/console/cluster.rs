@@ -10,7 +10,7 @@ use crate::{
     failure::Failure,
     listener::kafka::registered_name,
     metrics::latency,
-    request::context::CallContext,
+    request::CallContext,
     support::link_view,
 };
 use imprint_proto::{ids::NodeId, v1};

@@ -4,7 +4,7 @@ use super::messages::cut;
 use crate::{
     core::Core,
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     schema_codecs::{CodecCache, Decoded, Part, request_for},
 };
 use imprint_client::Record;

@@ -11,7 +11,7 @@ use crate::{
     config::keys,
     core::{Core, Polled, access::Direction},
     failure::{Failure, Reason, Subreason},
-    request::context::CallContext,
+    request::CallContext,
     support::fan_out::join_all,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};

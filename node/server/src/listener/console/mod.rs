@@ -30,7 +30,7 @@ use crate::{
     config::keys,
     core::Core,
     failure::{Failure, Reason, Subreason},
-    request::context::CallContext,
+    request::CallContext,
 };
 use axum::{
     body::Body,

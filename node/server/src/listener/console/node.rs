@@ -5,7 +5,7 @@ use crate::{
     config::keys,
     core::Core,
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::v1;
 use serde::Deserialize;

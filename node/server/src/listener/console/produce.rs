@@ -5,7 +5,7 @@ use crate::{
     access::{Resource, Right},
     core::{Core, Draft},
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     schema_codecs::{Part, request_for_latest},
 };
 use imprint_client::Partitioner;

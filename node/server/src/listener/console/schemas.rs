@@ -4,7 +4,7 @@ use super::{After, Named};
 use crate::{
     core::Core,
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     schemas::{check_subject, no_subject},
 };
 use imprint_proto::v1;

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     core::Core,
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     schema_codecs::{CodecCache, Part},
 };
 use futures_util::{StreamExt, stream};

@@ -6,7 +6,7 @@ use crate::{
     controller::settings::{self, MAX_BATCH_BYTES, ROWS},
     core::{Core, operations::activity::Leaders},
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
 };
 use imprint_proto::v1;

@@ -4,7 +4,7 @@ use super::services::has_rule;
 use crate::{
     core::Core,
     failure::{Failure, Reason},
-    request::context::{Caller, Identity},
+    request::{Caller, Identity},
 };
 use std::{
     sync::Arc,

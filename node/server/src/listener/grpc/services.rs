@@ -9,7 +9,7 @@ use crate::{
         calls::{Unary, with_calls},
     },
     failure::{Failure, Reason},
-    request::context::{CallContext, Caller, Identity},
+    request::{CallContext, Caller, Identity},
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};

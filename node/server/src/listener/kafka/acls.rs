@@ -10,7 +10,7 @@ use crate::{
         users::MAX_ACLS_PER_USER,
     },
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
     version::KAFKA_ACCESS,
 };

@@ -9,7 +9,7 @@ use crate::{
     core::{Core, coordinator::Coordinator, transactions::Transactions},
     failure::Failure,
     listener::accept::Accepted,
-    request::context::{CallContext, Caller},
+    request::{CallContext, Caller},
 };
 use imprint_proto::ids::NodeId;
 use kafka_protocol::protocol::StrBytes;

@@ -8,7 +8,7 @@ use crate::{
     core::{Core, Found, all_partitions},
     failure::Reason,
     formation,
-    request::context::CallContext,
+    request::CallContext,
 };
 use futures_util::{StreamExt, stream};
 use imprint_proto::{ids::NodeId, v1};

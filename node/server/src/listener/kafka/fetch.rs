@@ -20,7 +20,7 @@ use crate::{
     core::{Cursor, Form, Found, ReadLimits, Sink, access::Direction},
     failure::Failure,
     permits::Permit,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::{
     batch::{BatchPart, StampedBatch},

@@ -6,7 +6,7 @@
 use super::{Call, cluster, partitions::Epochs};
 use crate::{
     core::{Core, Found},
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::ids::{GroupId, NodeId};
 use imprint_raft::planted::Bug;

@@ -9,7 +9,7 @@ use crate::{
     access::Right,
     core::{Hosted, Located, Lookup},
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
 };
 use futures_util::{FutureExt, StreamExt, stream};
 use imprint_raft::planted::Bug;

@@ -5,7 +5,7 @@ use crate::{
     access::{Resource, Right},
     core::{Core, Found, Hosted},
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::{ids::NodeId, v1};
 use kafka_protocol::{ResponseError, messages::BrokerId};

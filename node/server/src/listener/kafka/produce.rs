@@ -17,7 +17,7 @@ use crate::{
     access::Right,
     core::{Found, Pipeline, Submission, access::Direction},
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::{kafka::MAX_REPORTED_RECORDS, v1};
 use kafka_protocol::{

@@ -8,7 +8,7 @@ use crate::{
     access::Right,
     core::{Confirmation, Confirmations, Found, Pipeline},
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
     transactions::ProducerEpoch,
 };
 use imprint_proto::{

@@ -6,7 +6,7 @@ use crate::{
     controller::{ControllerState, TopicRecord},
     core::{Core, Found},
     failure::{Failure, Reason},
-    request::context::CallContext,
+    request::CallContext,
 };
 use kafka_protocol::messages::TopicName;
 use parking_lot::Mutex;

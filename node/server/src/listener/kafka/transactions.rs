@@ -14,7 +14,7 @@ use crate::{
         transactions::Transactions,
     },
     failure::{Failure, Reason, Subreason},
-    request::context::CallContext,
+    request::CallContext,
     support::{btree, pattern::Pattern},
     transactions::{Action, End, Init, ProducerEpoch},
 };

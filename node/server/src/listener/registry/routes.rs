@@ -8,7 +8,7 @@ use super::{
 use crate::{
     core::{Core, calls::Unary},
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     schema_codecs::{SchemaBody, references_json},
     schemas::{Code, VERSION_FACT, check_subject, no_subject},
     support::btree,

@@ -2,7 +2,7 @@
 
 use crate::{
     backend::ClusterView,
-    controller::{ControllerState, Volumes},
+    controller::ControllerState,
     formation::{Formation, FoundingMember},
     version::{VersionBoard, mark},
 };
@@ -66,10 +66,5 @@ impl ClusterView for Formed {
 
     async fn note_versions(&self, active: u32, noted: u32) -> Result<(), String> {
         mark::note(&self.io, &self.data_dir, &self.versions, active, noted).await
-    }
-
-    async fn follow_volumes(&self, volumes: &Volumes) -> Result<(), String> {
-        let followed = self.formation.follow(volumes).await;
-        followed.map_err(|error| error.to_string())
     }
 }

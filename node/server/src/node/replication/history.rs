@@ -11,7 +11,7 @@ use imprint_raft::consensus::history::{
 };
 use imprint_raft::journal::history::{Manifest, Row, Sample, Step};
 use imprint_raft::journal::{Journal, LogPos};
-use imprint_raft::throttle::{Throttle, Unthrottled};
+use imprint_raft::throttle::Throttle;
 use std::{io, ops::Range, sync::Arc, time::Duration};
 
 #[async_trait]
@@ -21,22 +21,18 @@ impl History for RaftReplica {
     }
 
     fn status(&self) -> HistoryStatus {
-        self.group.history_status()
+        self.group.history().status()
     }
 
     fn downloaded_bytes(&self) -> u64 {
-        self.group.downloaded_bytes()
+        self.group.history().downloaded_bytes()
     }
 
-    async fn check_files(&self) -> io::Result<Vec<String>> {
-        self.check_files_throttled(Arc::new(Unthrottled)).await
-    }
-
-    async fn check_files_throttled(&self, throttle: Arc<dyn Throttle>) -> io::Result<Vec<String>> {
+    async fn check_files(&self, throttle: Arc<dyn Throttle>) -> io::Result<Vec<String>> {
         self.journal().repair_manifest_copies().await?;
         // Read first: a file that a later step names may not be here yet.
-        let (manifest, before) = (self.journal().manifest(), self.group.history_status());
-        let mut bad = btree::set(self.group.check_history_files_throttled(throttle).await);
+        let (manifest, before) = (self.journal().manifest(), self.group.history().status());
+        let mut bad = btree::set(self.group.history().check_files(throttle).await);
         if self.group.has_stopped() && !bad.is_empty() {
             return Err(io::Error::other("the replica has stopped"));
         }
@@ -61,7 +57,7 @@ impl History for RaftReplica {
     }
 
     async fn adopt(&self, term: u64, is_wanted: IsWanted<'_>) -> Result<usize, StepError> {
-        self.group.adopt(term, is_wanted).await
+        self.group.history().adopt(term, is_wanted).await
     }
 
     fn local_journal(&self) -> Arc<Journal> {
@@ -70,12 +66,12 @@ impl History for RaftReplica {
 
     fn report_unreadable(&self, row: &Row) {
         for file in [row.segment, row.index] {
-            self.group.report_history_damage(file.hash);
+            self.group.history().report_damage(file.hash);
         }
     }
 
     async fn scratch(&self) -> io::Result<Scratch> {
-        self.group.history_scratch().await
+        self.group.history().scratch().await
     }
 
     async fn run_step(
@@ -87,54 +83,43 @@ impl History for RaftReplica {
     ) -> Result<Arc<Manifest>, StepError> {
         // The Commit of a pass records the time from which its tombstones expire.
         self.check_clock().map_err(|_| StepError::NotLeader)?;
-        let step = self.group.run_history_step(term, step, built, is_wanted);
-        step.await
+        self.group
+            .history()
+            .change(term, step, built, is_wanted)
+            .await
     }
 
     async fn give_up(&self, term: u64, row: &Row) -> Result<(), StepError> {
-        self.group.give_up_row(term, row).await
+        self.group
+            .history()
+            .give_up(term, row, self.group.log())
+            .await
     }
 
     fn tier_status(&self) -> TierStatus {
-        self.group.tier_status()
-    }
-
-    async fn upload(
-        &self,
-        term: u64,
-        prefix: &str,
-        is_wanted: IsWanted<'_>,
-    ) -> Result<usize, TierError> {
-        self.group.upload(term, prefix, is_wanted).await
-    }
-
-    async fn evict(&self, keep: LocalRetention) -> Result<(), TierError> {
-        self.group.evict(keep).await.map(drop)
+        self.group.history().tier_status()
     }
 
     async fn sweep(&self, prefix: &str, interval: Duration) -> Result<(), TierError> {
-        self.group.sweep(prefix, interval).await.map(drop)
+        self.group.history().sweep(prefix, interval).await.map(drop)
     }
 
     async fn verify_row(&self, row: &Row) -> Result<Vec<String>, TierError> {
-        self.group.verify_row(row).await
+        self.group.history().verify_objects(row).await
     }
 
-    fn remote_wait(&self, offset: u64) -> Option<BoxFuture<'static, ()>> {
-        self.group.remote_wait(offset)
+    fn remote_wait(&self, offset: u64, reader: u64) -> Option<BoxFuture<'static, ()>> {
+        self.group.history().remote_wait(offset, reader)
     }
 
-    fn remote_wait_for(&self, offset: u64, reader: u64) -> Option<BoxFuture<'static, ()>> {
-        self.group.remote_wait_for(offset, reader)
-    }
-
-    async fn evict_protected(
+    async fn evict(
         &self,
         keep: LocalRetention,
         is_protected: &(dyn Fn(LogPos) -> bool + Send + Sync),
     ) -> Result<(), TierError> {
         self.group
-            .evict_protected(keep, is_protected)
+            .history()
+            .evict(keep, is_protected)
             .await
             .map(drop)
     }
@@ -144,10 +129,10 @@ impl History for RaftReplica {
         row: &Row,
         copy: Arc<dyn Bucket>,
     ) -> Result<Vec<String>, TierError> {
-        self.group.verify_copy(row, copy).await
+        self.group.history().verify_copy(row, copy).await
     }
 
-    async fn upload_below(
+    async fn upload(
         &self,
         term: u64,
         prefix: &str,
@@ -155,12 +140,13 @@ impl History for RaftReplica {
         is_wanted: IsWanted<'_>,
     ) -> Result<usize, TierError> {
         self.group
-            .upload_below(term, prefix, below, is_wanted)
+            .history()
+            .upload(term, (prefix, below), is_wanted)
             .await
     }
 
     fn files_to_compress(&self) -> Vec<Row> {
-        self.group.files_to_compress()
+        self.group.history().files_to_compress()
     }
 
     async fn compress(
@@ -171,7 +157,8 @@ impl History for RaftReplica {
         is_wanted: IsWanted<'_>,
     ) -> Result<u64, StepError> {
         self.group
-            .compress_row(term, row, bytes_per_second, is_wanted)
+            .history()
+            .compress(term, (self.group.log(), row), bytes_per_second, is_wanted)
             .await
     }
 

@@ -59,12 +59,7 @@ impl Replicas for RaftReplicas {
         .collect()
     }
 
-    async fn open(&self, replica: OpenReplica) -> Result<(), ReplicaError> {
-        let message = format!("Raft group {} was given no state machine", replica.group);
-        Err(ReplicaError(message))
-    }
-
-    async fn open_with(
+    async fn open(
         &self,
         replica: OpenReplica,
         machine: Box<dyn Machine>,
@@ -73,7 +68,7 @@ impl Replicas for RaftReplicas {
         self.start(replica, machine, Some(delay)).await
     }
 
-    async fn join_with(
+    async fn join(
         &self,
         replica: OpenReplica,
         machine: Box<dyn Machine>,

@@ -35,21 +35,18 @@ impl GroupsState {
     }
 
     /// The group, if this is one of its members in the current generation.
-    #[doc(hidden)]
     pub fn classic_member(&self, group: &str, member: &Identity) -> Result<&ClassicGroup, Refusal> {
         let group = self.classic_group(group, &member.member_id)?;
         group.check_member(member).map(|()| group)
     }
 
     /// The group in which a member claims to be.
-    #[doc(hidden)]
     pub fn classic_group(&self, group: &str, member_id: &str) -> Result<&ClassicGroup, Refusal> {
         let group = self.group(group).ok_or_else(|| unknown_member(member_id))?;
         Ok(&group.classic)
     }
 
     /// Whether the group would accept a join. In a mixed group only the protocols are checked.
-    #[doc(hidden)]
     pub fn check_classic_join(&self, join: &ClassicJoin) -> Result<(), Refusal> {
         self.check_not_share(&join.group, Reason::GroupHasMembers)?;
         if let Some(group) = self.mixed_group(&join.group) {

@@ -357,7 +357,6 @@ impl Group {
         found
     }
 
-    #[doc(hidden)]
     pub fn topic_names(&self) -> BTreeMap<u64, &str> {
         let topics = self.topics.iter();
         topics

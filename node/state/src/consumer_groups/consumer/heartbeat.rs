@@ -44,13 +44,11 @@ pub(super) struct Discovered {
 
 impl GroupsState {
     /// The group, if its latest members used the consumer protocol.
-    #[doc(hidden)]
     pub fn consumer_group(&self, name: &str) -> Option<&Group> {
         let group = self.group(name);
         group.filter(|group| group.membership().protocol() == Protocol::Consumer)
     }
 
-    #[doc(hidden)]
     pub fn consumer_member(&self, group: &str, id: &str) -> Result<&ConsumerMember, Refusal> {
         let group = self.group(group).ok_or_else(|| unknown_member(id))?;
         group.consumer.member(id, "")
@@ -59,7 +57,6 @@ impl GroupsState {
     /// Whether the heartbeat cannot be answered without the sender's partitions, if the sender has missed a response. It would
     /// be fenced, or be asked to revoke what it never got, which no client acknowledges. `announced` is the member's
     /// [step](ConsumerMember::step) in the response that first carried its epoch: a sender that has the epoch has those partitions.
-    #[doc(hidden)]
     pub fn needs_owned(&self, beat: &ConsumerHeartbeat, announced: Option<(i32, u32)>) -> bool {
         let group = self
             .consumer_group(&beat.group)
@@ -73,7 +70,6 @@ impl GroupsState {
             })
     }
 
-    #[doc(hidden)]
     pub fn is_changed_by(&self, beat: &ConsumerHeartbeat) -> Result<bool, Refusal> {
         let mut member = self.accept(beat)?.member;
         let Some(group) = self.group(&beat.group).filter(|_| !beat.leaves()) else {

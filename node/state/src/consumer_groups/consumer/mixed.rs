@@ -19,7 +19,6 @@ use bytes::Bytes;
 
 impl GroupsState {
     /// The group, if it uses the consumer protocol and has members.
-    #[doc(hidden)]
     pub fn mixed_group(&self, name: &str) -> Option<&Group> {
         let group = self.consumer_group(name);
         group.filter(|group| !group.consumer.members.is_empty())
@@ -105,7 +104,6 @@ impl Group {
     }
 
     /// A classic member with its assignment, unless it must rejoin first.
-    #[doc(hidden)]
     pub fn mixed_sync(&self, sender: &Identity) -> Result<(&ClassicMember, Bytes), Refusal> {
         let member = self.consumer.in_generation(sender)?;
         if member.epoch < self.consumer.assignment_epoch() && member.revoking.is_empty() {

@@ -29,7 +29,6 @@ impl MakeShareGroup {
 }
 
 impl GroupsState {
-    #[doc(hidden)]
     pub fn share_group(&self, name: &str) -> Result<&Group, Refusal> {
         let group = self.share_group_or_unused(name)?;
         group.ok_or_else(|| {
@@ -39,7 +38,6 @@ impl GroupsState {
     }
 
     /// Fails unless this is a share group without members.
-    #[doc(hidden)]
     pub fn check_idle_share_group(&self, name: &str) -> Result<(), Refusal> {
         match self.share_group(name)?.member_count() {
             0 => Ok(()),

@@ -101,13 +101,11 @@ impl ConfigsRecord {
 
 impl ControllerState {
     /// Whether this is a registered node's id, or the empty name.
-    #[doc(hidden)]
     pub fn has_broker(&self, name: &str) -> bool {
         name.is_empty() || self.nodes.keys().any(|NodeId(id)| id.to_string() == name)
     }
 
     /// The values that are set for a node, and for all brokers.
-    #[doc(hidden)]
     pub fn broker_config(&self, node: NodeId, name: &str) -> [Option<&String>; 2] {
         let brokers = &self.sections.configs.brokers;
         let own = brokers.iter().find(|(id, _)| id.parse() == Ok(node.0));

@@ -346,7 +346,6 @@ fn no_link(name: &str) -> Failure {
 
 impl ControllerState {
     /// The links that have yet to switch, and would copy a topic of this name.
-    #[doc(hidden)]
     pub fn links_wanting<'a>(&'a self, topic: &'a str) -> impl Iterator<Item = &'a String> {
         let links = self.sections.mirrors.links.iter();
         links
@@ -359,7 +358,6 @@ impl ControllerState {
     }
 
     /// Why a link does not copy a topic that its patterns match.
-    #[doc(hidden)]
     pub fn why_not_mirrored(
         &self,
         link_name: &str,

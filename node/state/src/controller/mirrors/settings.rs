@@ -134,7 +134,6 @@ pub struct Withholding {
 
 impl ControllerState {
     /// Takes the changes out of a source's settings that could delete records and that the controller would not keep pending.
-    #[doc(hidden)]
     pub fn withhold_settings(&self, name: &MirrorName, wanted: &mut Settings) -> Withholding {
         let differs = |mirror: &&super::MirrorRecord| {
             let mut keys = mirror.copied.keys().chain(wanted.keys());
@@ -175,7 +174,6 @@ impl ControllerState {
     }
 
     /// The command that applies withheld changes to a mirror, unless its protection refuses them or the pending ones.
-    #[doc(hidden)]
     pub fn accept_withheld(
         &self,
         name: &MirrorName,
@@ -201,7 +199,6 @@ impl ControllerState {
     }
 
     /// The source's changes that wait to be accepted, except for settings that were overridden here.
-    #[doc(hidden)]
     pub fn pending_settings(&self, topic: &str) -> Settings {
         let known = self
             .sections
@@ -221,7 +218,6 @@ impl ControllerState {
 
     /// Whether the source's change of its cleanup policy waits to be accepted. Until then, either policy could delete a record
     /// that the other keeps.
-    #[doc(hidden)]
     pub fn awaits_cleanup_policy(&self, topic: &TopicRecord) -> bool {
         let pending = self.pending_settings(&topic.name);
         (pending.contains_key(CLEANUP_POLICY.name) || turns_compaction_off(&pending))
@@ -230,7 +226,6 @@ impl ControllerState {
 
     /// Whether compaction here may have removed records that neither a source with these settings nor a setting made here
     /// would remove now.
-    #[doc(hidden)]
     pub fn has_outdated_compaction(&self, topic: &TopicRecord, source: &Settings) -> bool {
         let source_compacts =
             TopicSettings::of(source).cleanup_policy.compacts() && !turns_compaction_off(source);

@@ -45,7 +45,6 @@ pub(super) fn unfinished(name: &str, source: &str) -> String {
 
 impl ControllerState {
     /// The topic that a topic restore created, whether or not that has finished.
-    #[doc(hidden)]
     pub fn restored_topic(&self, name: &str, topic_id: u64) -> Result<Arc<TopicRecord>, Failure> {
         let ends = &self.sections.restore.ends;
         let is_restored = |topic: &&Arc<TopicRecord>| {

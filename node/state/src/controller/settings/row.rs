@@ -1,6 +1,6 @@
 //! What a row of the table of topic settings says, and how each kind of value is checked and read.
 
-use super::{ROWS, Setting, Settings, Unit};
+use super::{Settings, Unit};
 use crate::{controller::setting_values as values, support::units::UnitError};
 use std::collections::BTreeSet;
 
@@ -206,44 +206,6 @@ impl Range {
             Err(error) => Err(error.to_string()),
         }
     }
-}
-
-/// How many rows at the start are numbers.
-pub(super) const fn count_numbers(rows: &[Row]) -> usize {
-    match rows {
-        [
-            Row {
-                kind: Kind::Number(_),
-                ..
-            },
-            rest @ ..,
-        ] => 1 + count_numbers(rest),
-        _ => 0,
-    }
-}
-
-/// The first `N` rows, which are numbers, as the public type.
-pub(super) const fn numbers<const N: usize>() -> [Setting; N] {
-    const fn setting(row: &Row) -> Setting {
-        let Kind::Number(range) = row.kind else {
-            panic!("not a number");
-        };
-        Setting {
-            name: row.name,
-            unit: range.unit,
-            min: range.min,
-            max: range.max,
-            may_be_none: range.may_be_none,
-            default: row.default,
-            meaning: row.meaning,
-        }
-    }
-    let (mut settings, mut at) = ([const { setting(&ROWS[0]) }; N], 0);
-    while at < N {
-        settings[at] = setting(&ROWS[at]);
-        at += 1;
-    }
-    settings
 }
 
 /// The type of a field of [`super::TopicSettings`].

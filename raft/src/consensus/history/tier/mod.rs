@@ -36,7 +36,6 @@ pub use evict::LocalRetention;
 pub use status::TierStatus;
 pub use sweep::Swept;
 
-pub(super) use read::ANY_READER;
 pub(super) use repair::run as repair;
 
 use super::{History, StepError};
@@ -77,7 +76,6 @@ impl Default for TierConfig {
 
 /// A node's counters since its start, and the size of its cache.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TierCounts {
     pub uploaded_bytes: u64,
     /// Includes the bytes that uploads and checks read back.
@@ -98,7 +96,6 @@ pub struct TierCounts {
 
 /// Why work with the bucket failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum TierError {
     #[error("this node has no bucket")]
     NoBucket,
@@ -171,13 +168,11 @@ pub(super) struct ReplicaTier {
 
 impl Groups {
     /// Gives this node's replicas their bucket, with an empty cache.
-    #[doc(hidden)]
     pub fn set_bucket(&self, bucket: Arc<dyn Bucket>, config: TierConfig) {
         let mut store = self.history.tier.store.write();
         *store = Arc::new(Store::new(Some(bucket), &config, Arc::clone(&store.counts)));
     }
 
-    #[doc(hidden)]
     pub fn tier_counts(&self) -> TierCounts {
         let store = self.history.tier.store();
         let (cached_bytes, queued_ranges) = store.cache.usage();

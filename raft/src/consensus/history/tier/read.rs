@@ -30,7 +30,7 @@ use crate::journal::history::{FileHash, RemoteBytes, RemoteFiles, Row};
 /// The most ranges of batches that are loaded ahead of one reader.
 const MAX_READ_AHEAD: usize = 32;
 /// The reader of whatever is not read for a client's connection.
-pub(in crate::consensus::history) const ANY_READER: u64 = 0;
+const ANY_READER: u64 = 0;
 /// How long a peer is not asked for a file that it lacked or sent wrong bytes of.
 const PEER_SKIPPED_FOR: Duration = Duration::from_secs(30);
 const MAX_SKIPPED_PEERS: usize = 128;

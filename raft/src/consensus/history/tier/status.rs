@@ -11,7 +11,6 @@ const READ_FAILURE_SHOWN_FOR: Duration = Duration::from_secs(60);
 
 /// One replica's local and uploaded bytes and offsets.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TierStatus {
     /// The history files on this disk, and the segments after them.
     pub local_bytes: u64,

@@ -141,7 +141,6 @@ impl History<'_> {
 impl Groups {
     /// Sweeps the objects under `prefix` of the Raft groups for which `is_deleted`. That must be false for an id which the
     /// caller's metadata has not given out yet.
-    #[doc(hidden)]
     pub async fn sweep_deleted(
         &self,
         prefix: &str,

@@ -81,7 +81,10 @@ impl Tiered {
 
     async fn upload(&self) -> Result<usize, TierError> {
         let leading = self.leader();
-        leading.upload(term(&leading), PREFIX, || true).await
+        leading
+            .history()
+            .upload(term(&leading), (PREFIX, u64::MAX), || true)
+            .await
     }
 
     fn counts(&self, node: u64) -> TierCounts {
@@ -89,7 +92,7 @@ impl Tiered {
     }
 
     async fn until_well(&self) {
-        let statuses = || Vec::from_iter(self.replicas.values().map(|it| it.history_status()));
+        let statuses = || Vec::from_iter(self.replicas.values().map(|it| it.history().status()));
         eventually!("nothing is wrong", statuses(), |all| {
             all.iter().all(|it| *it == HistoryStatus::default())
         })
@@ -121,7 +124,11 @@ fn keep_nothing() -> LocalRetention {
 /// Repeats the eviction, as a node does.
 async fn evict_all(group: &Group) {
     let left = async || {
-        group.evict(keep_nothing()).await.expect("the bucket is up");
+        group
+            .history()
+            .evict(keep_nothing(), |_| true)
+            .await
+            .expect("the bucket is up");
         files(group)
     };
     eventually!("no file is left", left().await, |left| left.is_empty()).await;
@@ -169,7 +176,7 @@ async fn evicted_rows_are_read_from_a_peer_and_then_from_the_bucket() {
     }
     tiered.set_bucket(HOUR);
     assert_eq!(read_all(&group).await, Ok(()));
-    let (counts, status) = (tiered.counts(id), group.tier_status());
+    let (counts, status) = (tiered.counts(id), group.history().tier_status());
     assert!(counts.downloaded_bytes > 24 * 7_700, "{counts:?}");
     assert!(counts.cached_bytes <= CACHE_BYTES, "{counts:?}");
     assert_eq!(counts.evicted_bytes, status.remote_bytes);
@@ -191,7 +198,11 @@ async fn an_object_that_changed_after_its_upload_keeps_a_copy_and_is_replaced() 
     let altered = with_flipped_bit(&tiered.bucket.objects.lock()[&name]);
     tiered.bucket.objects.lock().insert(name.clone(), altered);
     for group in tiered.replicas.values().rev() {
-        group.evict(keep_nothing()).await.expect("the bucket is up");
+        group
+            .history()
+            .evict(keep_nothing(), |_| true)
+            .await
+            .expect("the bucket is up");
     }
     assert!(!files(&tiered.replicas[&1]).is_empty());
     eventually!("it is uploaded again", {
@@ -214,8 +225,14 @@ async fn an_evicted_file_is_not_missing_and_is_not_copied_after_a_restart() {
     tiered.cluster.revive(id, io_on(&RealDisk)).await;
     let group = tiered.cluster.open_on(id, GROUP).await;
     tiered.replicas.insert(id, Arc::clone(&group));
-    assert_eq!(group.history_status(), HistoryStatus::default());
-    assert_eq!(group.check_history_files().await, []);
+    assert_eq!(group.history().status(), HistoryStatus::default());
+    assert_eq!(
+        group
+            .history()
+            .check_files(Arc::new(crate::throttle::Unthrottled))
+            .await,
+        []
+    );
 
     write(&tiered.replicas, 8).await;
     assert_eq!(adopt(&tiered.replicas).await, 1);
@@ -224,25 +241,30 @@ async fn an_evicted_file_is_not_missing_and_is_not_copied_after_a_restart() {
         group.journal().start_offset() == 32 && files(&group).len() == 2
     )
     .await;
-    assert_eq!(group.history_status(), HistoryStatus::default());
+    assert_eq!(group.history().status(), HistoryStatus::default());
 }
 
 #[tokio::test(start_paused = true)]
 async fn eviction_follows_local_retention_and_needs_an_upload_and_the_bucket() {
     let tiered = Tiered::adopted().await;
     let (id, group) = follower(&tiered.replicas);
-    assert_eq!(group.evict(keep_nothing()).await, Ok(0));
+    assert_eq!(group.history().evict(keep_nothing(), |_| true).await, Ok(0));
     assert_eq!(tiered.upload().await, Ok(3));
     until_equal(&tiered.replicas).await;
     let rows = group.journal().manifest().rows.clone();
     let local_start_after = async |keep| {
-        group.evict(keep).await.expect("the bucket is up");
-        group.tier_status().local_start
+        group
+            .history()
+            .evict(keep, |_| true)
+            .await
+            .expect("the bucket is up");
+        group.history().tier_status().local_start
     };
 
     tiered.bucket.set(Mode::Denies);
     let error = group
-        .evict(keep_nothing())
+        .history()
+        .evict(keep_nothing(), |_| true)
         .await
         .expect_err("it is denied")
         .to_string();
@@ -259,7 +281,7 @@ async fn eviction_follows_local_retention_and_needs_an_upload_and_the_bucket() {
         .await,
         8
     );
-    let bytes = Some(group.tier_status().local_bytes - rows[1].segment.bytes * 3 / 2);
+    let bytes = Some(group.history().tier_status().local_bytes - rows[1].segment.bytes * 3 / 2);
     assert_eq!(
         local_start_after(LocalRetention {
             bytes,
@@ -351,7 +373,10 @@ async fn the_sweep_deletes_only_what_it_has_twice_found_unnamed_and_covered() {
     bucket.set(Mode::HangsAfterPut);
     let (uploaded, ()) = tokio::join!(tiered.upload(), async {
         eventually!("the upload hangs", bucket.names().len(), |it| *it == 1).await;
-        assert_eq!(leading.sweep(PREFIX, Duration::ZERO).await, swept(0, 0));
+        assert_eq!(
+            leading.history().sweep(PREFIX, Duration::ZERO).await,
+            swept(0, 0)
+        );
         bucket.set(Mode::Up);
     });
     assert_eq!(uploaded, Ok(3));
@@ -360,19 +385,19 @@ async fn the_sweep_deletes_only_what_it_has_twice_found_unnamed_and_covered() {
 
     leading.trim(8, deadline()).await.expect("all are up");
     let interval = Duration::from_millis(20);
-    assert_eq!(leading.sweep(PREFIX, interval).await, swept(0, 2));
-    assert_eq!(leading.sweep(PREFIX, HOUR).await, swept(0, 2));
+    assert_eq!(leading.history().sweep(PREFIX, interval).await, swept(0, 2));
+    assert_eq!(leading.history().sweep(PREFIX, HOUR).await, swept(0, 2));
     tokio::time::sleep(interval).await;
     // A copy of the cluster has uploaded in a later term, at a later index, or at an index that has another term here.
     let last = leading.journal().manifest().last.expect("a trim");
     for (term, index) in [(999, 1), (last.term, last.index + 1), (0, last.index)] {
         let object = format!("{PREFIX}/{GROUP}/{term}-{index}-{}.seg", "ab".repeat(32));
         bucket.objects.lock().insert(object.clone(), "x".into());
-        let found = leading.sweep(PREFIX, interval).await;
+        let found = leading.history().sweep(PREFIX, interval).await;
         bucket.objects.lock().remove(&object);
         assert_eq!(found, Err(TierError::Foreign { object }));
     }
-    assert_eq!(leading.sweep(PREFIX, interval).await, swept(2, 0));
+    assert_eq!(leading.history().sweep(PREFIX, interval).await, swept(2, 0));
     assert!(
         bucket
             .names()
@@ -407,13 +432,13 @@ async fn a_fetch_can_ask_without_waiting_and_then_gets_the_bytes_or_the_error() 
     let tiered = Tiered::evicted().await;
     let (_, group) = follower(&tiered.replicas);
     let load = async |offset| {
-        while let Some(wait) = group.remote_wait(offset) {
+        while let Some(wait) = group.history().remote_wait(offset, 0) {
             wait.await;
         }
     };
     tiered.bucket.set(Mode::Hangs);
-    assert!(group.remote_wait(3).is_some());
-    assert!(group.remote_wait(24).is_none());
+    assert!(group.history().remote_wait(3, 0).is_some());
+    assert!(group.history().remote_wait(24, 0).is_none());
     tiered.bucket.set(Mode::Up);
     load(3).await;
     tiered.bucket.set(Mode::Denies);
@@ -423,7 +448,7 @@ async fn a_fetch_can_ask_without_waiting_and_then_gets_the_bytes_or_the_error() 
     load(20).await;
     let error = with_causes(&group.log().read(20, 28, 1).await.expect_err("it is denied"));
     assert!(error.contains("wrong key"), "{error}");
-    assert_eq!(group.tier_status().bad_objects, [""; 0]);
+    assert_eq!(group.history().tier_status().bad_objects, [""; 0]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -439,15 +464,22 @@ async fn an_altered_object_is_an_error_that_names_it_until_it_is_put_back() {
     let error = read_all(&group).await.expect_err("a bit is flipped");
     assert!(error.contains(&name), "{error}");
     let row = first_row(&group);
-    assert_eq!(group.verify_row(&row).await.map(|bad| bad.len()), Ok(1));
-    eventually!("it is lost", group.history_status().lost, |it| {
+    assert_eq!(
+        group
+            .history()
+            .verify_objects(&row)
+            .await
+            .map(|bad| bad.len()),
+        Ok(1)
+    );
+    eventually!("it is lost", group.history().status().lost, |it| {
         *it == [row.clone()]
     })
     .await;
-    assert_eq!(group.tier_status().bad_objects, [name.as_str()]);
+    assert_eq!(group.history().tier_status().bad_objects, [name.as_str()]);
 
     tiered.bucket.objects.lock().insert(name, good);
-    assert_eq!(group.verify_row(&row).await, Ok(vec![]));
+    assert_eq!(group.history().verify_objects(&row).await, Ok(vec![]));
     eventually!("it is readable", read_all(&group).await).await;
     tiered.until_well().await;
 }
@@ -459,7 +491,7 @@ async fn a_missing_object_that_no_replica_has_can_be_given_up() {
     tiered.bucket.objects.lock().remove(&name);
     let error = read_all(&leading).await.expect_err("it is gone");
     assert!(error.contains(&name), "{error}");
-    let lost = |group: &Arc<Group>| group.history_status().lost.len();
+    let lost = |group: &Arc<Group>| group.history().status().lost.len();
     eventually!(
         "all know",
         tiered.replicas.values().all(|group| lost(group) == 1)
@@ -467,7 +499,13 @@ async fn a_missing_object_that_no_replica_has_can_be_given_up() {
     .await;
 
     let row = first_row(&leading);
-    assert_eq!(leading.give_up_row(term(&leading), &row).await, Ok(()));
+    assert_eq!(
+        leading
+            .history()
+            .give_up(term(&leading), &row, leading.log())
+            .await,
+        Ok(())
+    );
     assert_eq!(tiered.upload().await, Ok(1));
     let read = leading.log().read(0, 28, 1).await.expect("an empty batch");
     assert_eq!(read.next_offset, 8);
@@ -483,7 +521,8 @@ async fn a_missing_object_is_uploaded_again_from_the_last_local_copy() {
     }
     tiered.bucket.objects.lock().remove(&name);
     keeper
-        .evict(keep_nothing())
+        .history()
+        .evict(keep_nothing(), |_| true)
         .await
         .expect("the bucket is up");
     assert_eq!(files(&keeper).len(), 2);
@@ -496,7 +535,10 @@ async fn a_missing_object_is_uploaded_again_from_the_last_local_copy() {
     .await;
     assert_eq!(tiered.upload().await, Ok(1));
     assert_ne!(tiered.first_object(), name);
-    assert_eq!(leading.verify_row(&first_row(&leading)).await, Ok(vec![]));
+    assert_eq!(
+        leading.history().verify_objects(&first_row(&leading)).await,
+        Ok(vec![])
+    );
     eventually!("it has applied the upload", first_row(&keeper), |it| {
         *it == first_row(&leading)
     })
@@ -516,7 +558,7 @@ async fn a_damaged_copy_is_not_served_and_is_repaired_from_the_bucket() {
     assert_eq!(read_all(&tiered.leader()).await, Ok(()));
     assert_eq!(read_all(&keeper).await, Ok(()));
     eventually!("it is repaired", files(&keeper), |it| *it == intact).await;
-    let state = tiered.leader().history_state_of(NodeId(id)).await;
+    let state = tiered.leader().history().state_of(NodeId(id)).await;
     assert_eq!(state.expect("it answers").missing, []);
 }
 
@@ -528,23 +570,35 @@ async fn after_a_change_of_prefix_local_rows_are_uploaded_again_and_evicted_ones
             shortfall_bytes: 1,
             ..keep_all()
         };
-        group.evict(keep).await.expect("the bucket is up");
-        assert_eq!(group.tier_status().local_start, 8);
+        group
+            .history()
+            .evict(keep, |_| true)
+            .await
+            .expect("the bucket is up");
+        assert_eq!(group.history().tier_status().local_start, 8);
     }
     let (leading, prefix) = (tiered.leader(), "copy".to_owned());
     let keep = LocalRetention {
         prefix,
         ..keep_nothing()
     };
-    assert_eq!(leading.evict(keep.clone()).await, Ok(0));
-    assert_eq!(
-        leading.upload(term(&leading), &keep.prefix, || true).await,
-        Ok(2)
-    );
-    leading.evict(keep).await.expect("the bucket is up");
-    assert_eq!(leading.tier_status().local_start, 24);
+    assert_eq!(leading.history().evict(keep.clone(), |_| true).await, Ok(0));
     assert_eq!(
         leading
+            .history()
+            .upload(term(&leading), (&keep.prefix, u64::MAX), || true)
+            .await,
+        Ok(2)
+    );
+    leading
+        .history()
+        .evict(keep, |_| true)
+        .await
+        .expect("the bucket is up");
+    assert_eq!(leading.history().tier_status().local_start, 24);
+    assert_eq!(
+        leading
+            .history()
             .sweep(PREFIX, Duration::ZERO)
             .await
             .map(|swept| swept.deleted),
@@ -560,9 +614,12 @@ async fn an_idle_replica_sums_its_rows_once() {
     let totals = || group.history.directory.totals(&group.journal().manifest());
     let before = totals();
     for _ in 0..3 {
-        assert_eq!(group.tier_status().evictable_bytes, before.uploaded_bytes);
-        assert_eq!(group.history_status(), HistoryStatus::default());
-        assert_eq!(group.evict(keep_all()).await, Ok(0));
+        assert_eq!(
+            group.history().tier_status().evictable_bytes,
+            before.uploaded_bytes
+        );
+        assert_eq!(group.history().status(), HistoryStatus::default());
+        assert_eq!(group.history().evict(keep_all(), |_| true).await, Ok(0));
         assert_eq!(tiered.upload().await, Ok(0));
         group.history().rescan();
         tokio::time::sleep(Duration::from_secs(1)).await;

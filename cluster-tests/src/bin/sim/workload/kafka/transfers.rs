@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use imprint_node::consumer_groups::partition_of;
+use imprint_node_state::consumer_groups::partition_of;
 
 use super::client::Key;
 use crate::history::note;

@@ -23,7 +23,7 @@ async fn with_idle_group(forget_after: Option<Duration>, idle: Duration) -> Arc<
         tokio::spawn(driver::run(coordinator));
     }
     let core = cluster.core(1);
-    core.send(send(batch(5)), &context()).await.unwrap();
+    core.call(send(batch(5)), &context()).await.unwrap();
     assert_eq!(committed(&core, commit("", 0, 0, 4)).await, "");
     stamp_commits(&cluster, idle);
     assert_eq!(committed(&core, commit("", 0, 0, 5)).await, "");
@@ -64,7 +64,7 @@ fn evicted(cluster: &FakeCluster) -> u64 {
 async fn an_idle_group_at_the_end_keeps_its_offset_for_later_messages() {
     let cluster = with_idle_group(None, 400 * DAY).await;
     let core = cluster.core(1);
-    core.send(send(batch(50)), &context()).await.unwrap();
+    core.call(send(batch(50)), &context()).await.unwrap();
     assert_eq!(fetched(&core).await, [(0, 5)]);
     assert_eq!(describe(&core).await.partitions[0].lag_messages, Some(50));
 }

@@ -6,7 +6,7 @@ use super::*;
 async fn the_lag_is_shown_by_the_coordinator_alone() {
     let cluster = cluster(1).await;
     let core = cluster.core(1);
-    core.send(send(batch(5)), &context())
+    core.call(send(batch(5)), &context())
         .await
         .expect("messages");
     assert_eq!(committed(&core, commit("", 0, 0, 2)).await, "");
@@ -30,9 +30,7 @@ async fn the_lag_is_shown_by_the_coordinator_alone() {
         assert_eq!(shown(), expected);
     }
     let delete = v1::DeleteGroupRequest { group: "g".into() };
-    core.delete_group(delete, &context())
-        .await
-        .expect("deleted");
+    core.call(delete, &context()).await.expect("deleted");
     tokio::time::sleep(Duration::from_secs(11)).await;
     assert_eq!(shown(), [0; 3]);
 }
@@ -46,7 +44,7 @@ async fn the_lag_metric_equals_describe_where_no_offset_is_committed() {
             partition,
             ..send(batch(10))
         };
-        core.send(request, &context()).await.expect("sent");
+        core.call(request, &context()).await.expect("sent");
     }
     assert_eq!(committed(&core, commit("", 0, 0, 4)).await, "");
     tokio::time::sleep(Duration::from_secs(11)).await;
@@ -60,10 +58,7 @@ async fn the_lag_metric_equals_describe_where_no_offset_is_committed() {
     assert_eq!(exported, [(0, Some(6)), (1, Some(10)), (2, Some(10))]);
 
     let request = v1::DescribeGroupRequest { group: "g".into() };
-    let group = core
-        .describe_group(request, &context())
-        .await
-        .expect("described");
+    let group = core.call(request, &context()).await.expect("described");
     let described = group
         .partitions
         .iter()

@@ -7,7 +7,7 @@
 //!   each partition were read in its turn.
 
 use super::{Cursor, MAX_POLL_BYTES, MultiRead, NextRead, Sink, poll_request};
-use crate::{request::context::CallContext, support::fan_out::join_all};
+use crate::{request::CallContext, support::fan_out::join_all};
 use tokio::time::Instant;
 
 /// Of one response. The node's turns bound the reads of all.

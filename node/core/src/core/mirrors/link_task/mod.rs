@@ -26,7 +26,7 @@ use crate::{
         mirrors::{MirrorRecord, topics::MirrorName},
     },
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
 };
 use read::Reading;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};

@@ -19,7 +19,7 @@ use crate::{
         sync::logs_of,
     },
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_mirror::Survey;
 use std::time::Duration;

@@ -16,7 +16,7 @@ use crate::{
     },
     core::mirrors::{Mirrors, node_context, sources::SourceClient},
     failure::{Failure, Subreason},
-    request::context::CallContext,
+    request::CallContext,
     version::LINK_DEFAULTS,
 };
 use imprint_client::Client;

@@ -26,7 +26,7 @@ use crate::{
     },
     core::CONTROLLER,
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     schemas::READWRITE,
     version::STANDBY,
 };

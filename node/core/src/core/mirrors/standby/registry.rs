@@ -22,7 +22,7 @@ use crate::{
         mirrors::{Mirrors, node_context, sources::unavailable},
     },
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     schemas::{READONLY, check_subject},
     support::btree,
 };

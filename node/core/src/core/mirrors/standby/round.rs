@@ -23,7 +23,7 @@ use crate::{
         },
     },
     failure::{Failure, Reason},
-    request::context::{CallContext, Caller, Identity},
+    request::{CallContext, Caller, Identity},
     support::btree,
 };
 use imprint_mirror::{GroupQuery, SourceError, permitted_checkpoint};

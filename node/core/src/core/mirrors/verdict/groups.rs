@@ -11,7 +11,7 @@ use crate::{
     },
     failure::Failure,
     queues::Queue,
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
     version::KEY_ORDER,
 };

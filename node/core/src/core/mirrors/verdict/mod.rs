@@ -35,7 +35,7 @@ use crate::{
         mirrors::{MirrorRecord, matches_any, topics::MirrorName},
     },
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     support::{findings::Flag, link_view},
 };
 use imprint_proto::v1;

@@ -8,7 +8,7 @@ use crate::{
         mirrors::{Mirrors, contains_topic},
     },
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_mirror::SourceGroup;
 

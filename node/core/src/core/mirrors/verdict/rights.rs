@@ -14,7 +14,7 @@ use crate::{
         sync::{is_gone, with_deadline},
     },
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     support::suggest::suggest,
 };
 use imprint_proto::v1::BindingResource;

@@ -12,7 +12,7 @@ use crate::{
         sync::{HIDDEN_TOPICS, Surveyed, digest_of, not_mirrored_yet, why_skipped},
     },
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
     support::suggest::suggest,
 };
 use imprint_mirror::{LogEnd, LogEnds, Survey};

@@ -10,7 +10,7 @@ use crate::{
             groups::{GroupPositions, LocalGroups},
         },
     },
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
     version::SOURCE_GROUPS,
 };

@@ -13,7 +13,7 @@ use crate::{
     queues::{
         Acquired, EditOutcome, QueueChange, QueueCommand, QueueEdit, QueueRefusal, QueueRules,
     },
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_raft::planted::Bug;
 use std::{sync::Arc, time::Duration};

@@ -3,15 +3,14 @@
 use super::Queues;
 use crate::{
     access::{Resource, Right},
-    core::queues::{QueueDetail, status::Blocker},
     core::{
         ask_each,
         coordinator::{Seek, Target},
-        queues::QueueStatus,
+        queues::{QueueDetail, QueueStatus, status::Blocker},
     },
     failure::{Failure, Reason},
     queues::{EndPauses, Phase, QueueChange, QueueEdit, RetryKept, TrimQueue},
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
     version::QUEUE_RETRIES,
 };

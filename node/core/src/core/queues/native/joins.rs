@@ -8,7 +8,7 @@
 use crate::{
     core::{Found, configs::ShareConfigs, coordinator::ShareWorker, queues::Queues},
     failure::Failure,
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::v1;
 use parking_lot::Mutex;

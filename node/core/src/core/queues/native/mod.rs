@@ -15,7 +15,7 @@ use crate::{
     core::Found,
     failure::{Failure, Subreason},
     queues::{Ack, AckKind, QueueChange, UndoClaim, holder_of},
-    request::context::CallContext,
+    request::CallContext,
     version::QUEUE_DELAYS,
 };
 use imprint_proto::{

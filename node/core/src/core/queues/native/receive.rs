@@ -7,7 +7,7 @@ use crate::{
         queues::{Delivery, QueueFetch, QueueRequest, Queues},
     },
     failure::{Failure, Reason, Subreason},
-    request::context::CallContext,
+    request::CallContext,
 };
 use bytes::Bytes;
 use imprint_client::KEY_HEADER;

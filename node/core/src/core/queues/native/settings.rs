@@ -3,25 +3,26 @@
 use super::{Queues, as_ms};
 use crate::{
     access::{Resource, Right},
-    controller::configs::{
-        ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DELIVERY_LIMIT, ISOLATION_LEVEL,
-        LOCK_DURATION, MAX_IN_FLIGHT, SHARE_BACKOFF, SHARE_DELAY, SHARE_EXHAUSTED, SHARE_ORDER,
-        SHARE_START, SHARE_TOPICS, ShareStart,
-    },
-    controller::mutation::Mutation,
-    core::queues::{
-        QueueDetail, QueueStatus, admin::ASK_WITHIN, dead_letters::check_takes_dead_letters,
-        waits::MAX_WARNINGS,
+    controller::{
+        configs::{
+            ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DELIVERY_LIMIT, ISOLATION_LEVEL,
+            LOCK_DURATION, MAX_IN_FLIGHT, SHARE_BACKOFF, SHARE_DELAY, SHARE_EXHAUSTED, SHARE_ORDER,
+            SHARE_START, SHARE_TOPICS, ShareStart,
+        },
+        mutation::Mutation,
     },
     core::{
         access::rules::named,
         configs::{GroupConfigs, ShareConfigs},
         coordinator::any_group,
+        queues::{
+            QueueDetail, QueueStatus, admin::ASK_WITHIN, dead_letters::check_takes_dead_letters,
+            waits::MAX_WARNINGS,
+        },
     },
     failure::Failure,
-    request::context::CallContext,
-    support::btree,
-    support::suggest::suggest,
+    request::CallContext,
+    support::{btree, suggest::suggest},
 };
 use imprint_proto::v1::{self, Isolation, QueueOrder, queue_settings::Start};
 use std::collections::BTreeMap;

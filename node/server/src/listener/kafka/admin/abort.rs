@@ -5,7 +5,7 @@ use crate::{
     core::Hosted,
     failure::{Failure, Reason},
     listener::kafka::{Call, errors, partitions::epoch},
-    request::context::CallContext,
+    request::CallContext,
 };
 use kafka_protocol::{
     ResponseError,

@@ -11,7 +11,7 @@ use crate::{
     core::ask_each,
     failure::Failure,
     listener::kafka::{Call, topic_ids},
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::v1;
 use kafka_protocol::{

@@ -5,7 +5,7 @@ use crate::{
     access::Resource,
     core::ask_each,
     listener::kafka::{Call, errors::Outcome, topic_ids},
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::v1;
 use kafka_protocol::{

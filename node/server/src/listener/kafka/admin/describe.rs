@@ -5,7 +5,7 @@ use crate::{
     controller::TopicRecord,
     core::{all_partitions, ask_each},
     listener::kafka::{Call, cluster, topic_ids},
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
 };
 use kafka_protocol::{

@@ -4,7 +4,7 @@ use crate::{
     controller::is_internal,
     failure::{Failure, Reason, Subreason},
     listener::kafka::{Call, errors},
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::v1::{self, position::At};
 use kafka_protocol::messages::{

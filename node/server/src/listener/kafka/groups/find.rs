@@ -4,7 +4,7 @@ use crate::{
     access::{Resource, Right},
     failure::{Failure, Reason},
     listener::kafka::{Call, errors},
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::ids::NodeId;
 use kafka_protocol::{

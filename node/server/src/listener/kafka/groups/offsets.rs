@@ -11,7 +11,7 @@ use crate::{
     core::coordinator::OffsetResults,
     failure::{Failure, Reason, Subreason},
     listener::kafka::{Call, admin::audit},
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
 };
 use imprint_proto::limits::MAX_TOPIC_NAME_BYTES;

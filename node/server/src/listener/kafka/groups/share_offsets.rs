@@ -5,8 +5,7 @@ use crate::{
     access::{Resource, Right},
     consumer_groups::GroupsState,
     controller::TopicRecord,
-    core::Found,
-    core::queues::QueueDetail,
+    core::{Found, queues::QueueDetail},
     failure::{Failure, Reason},
     listener::kafka::{
         Call,
@@ -15,7 +14,7 @@ use crate::{
         partitions::Epochs,
         topic_ids,
     },
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
 };
 use imprint_proto::kafka::share_offsets::WithLags;

@@ -10,7 +10,7 @@ use crate::{
     core::{Core, Found},
     listener::kafka::{Call, Connection, fetch_sessions::successor},
     permits::{Budget, Permit},
-    request::context::CallContext,
+    request::CallContext,
 };
 use imprint_proto::kafka::requests::MAX_ELEMENTS;
 use kafka_protocol::ResponseError;

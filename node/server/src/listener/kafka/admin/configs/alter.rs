@@ -21,7 +21,7 @@ use crate::{
             wording,
         },
     },
-    request::context::CallContext,
+    request::CallContext,
     support::btree,
     version::KAFKA_PARITY,
 };

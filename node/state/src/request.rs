@@ -20,7 +20,7 @@ pub const MAX_HOPS: u8 = 2;
 /// On whose behalf a request runs.
 #[derive(Debug, Clone)]
 pub enum Identity {
-    /// A node itself, or the program that embeds it. It has every right.
+    /// A node itself. It has every right.
     Node,
     /// A client. Where authentication is required, it has the rights of its user, and none before it logs in.
     Client(Principal),

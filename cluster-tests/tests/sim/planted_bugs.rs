@@ -87,8 +87,8 @@ fn each_way_in_which_a_give_up_costs_more_is_caught() {
         ("coordinator-cut-is-unfenced", "I53"),
         ("controller-cut-is-unfenced", "I54"),
         ("schemas-cut-is-unfenced", "I54"),
-        ("gap-leaves-transaction-open", "I16"),
-        ("gap-omits-commit", "I16"),
+        ("gap-leaves-transaction-open", "I53"),
+        ("gap-omits-commit", "I53"),
         ("gap-ignores-history", "I16"),
         ("gap-aborts-recorded-commit", "I16"),
     ] {

@@ -330,7 +330,6 @@ fn only_the_listed_files_extend_core() {
         "core/front/streams.rs",
         "core/front/topics.rs",
         "core/mod.rs",
-        "core/released.rs",
     ];
     assert_extended_only_in("core/src", "Core", &allowed);
 }
@@ -395,6 +394,7 @@ fn only_the_listed_files_extend_the_registry_of_replicas() {
         "consensus/quiesce.rs",
         "consensus/repair/divergence.rs",
         "consensus/repair/free_space.rs",
+        "consensus/repair/gaps.rs",
         "consensus/repair/mod.rs",
         "consensus/repair/offline_replica.rs",
     ];
@@ -406,6 +406,7 @@ fn only_the_listed_files_extend_the_journal() {
     let allowed = [
         "journal/append.rs",
         "journal/files.rs",
+        "journal/gap/holding.rs",
         "journal/history/file.rs",
         "journal/history/index.rs",
         "journal/history/store.rs",

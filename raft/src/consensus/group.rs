@@ -6,7 +6,6 @@
 //! * The high watermark never falls while the replica is open.
 //! * A sleeping (quiesced) group is woken before it is written to or read linearizably.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -32,7 +31,7 @@ use super::leadership::{Crowd, LatestTerm, Quiescence, is_quorum};
 use super::machine::GroupMachine;
 use super::membership::assignments::ReplicaAssignments;
 use super::network::Followers;
-use super::repair::wire::GapRange;
+use super::repair::gaps::NewGaps;
 use super::store::{DamagedReadPolicy, SnapshotInstallLock};
 use super::times::{KnownTimes, Times};
 use super::types::{AppRecord, Applied, LogId, TypeConfig, log_pos};
@@ -142,7 +141,7 @@ pub struct Group {
     /// Segments whose bytes differ between replicas, with no majority.
     pub(super) disputed_segments: parking_lot::Mutex<DisputedSegments>,
     /// The gaps on which the replicas may not agree yet.
-    pub(super) new_gaps: parking_lot::Mutex<BTreeSet<GapRange>>,
+    pub(super) new_gaps: parking_lot::Mutex<NewGaps>,
     /// Whether a log read that hits damage fails or waits for the repair.
     pub(crate) damaged_read_policy: watch::Sender<DamagedReadPolicy>,
     /// The spec for reopening this replica after a repair.
@@ -310,6 +309,9 @@ impl Group {
         let messages = batch.span();
         if let Some(known) = self.outcome_from_producer_state(&batch) {
             return known;
+        }
+        if batch.marker().is_some() && self.new_gaps.lock().may_be_filled {
+            return Err(ProposeError::Transaction(TransactionRefusal::Unconfirmed));
         }
         if self.is_out_of_space() && !self.may_use_reserved_space(batch.marker(), batch.frames()) {
             return Err(ProposeError::NoRoom);

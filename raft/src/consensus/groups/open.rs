@@ -26,7 +26,7 @@ use crate::consensus::membership::bootstrap::Bootstrap;
 use crate::consensus::network::{Followers, GroupNetwork};
 use crate::consensus::outbound::Pacing;
 use crate::consensus::repair::cut::pending_fence;
-use crate::consensus::repair::gaps::load_new_gaps;
+use crate::consensus::repair::gaps::{NewGaps, load_new_gaps};
 use crate::consensus::repair::{DamagedLog, DownGroup, OfflineReplica};
 use crate::consensus::snapshot::{SnapshotOwner, forget_outdated_producers, producer_tables};
 use crate::consensus::snapshot_task;
@@ -355,7 +355,7 @@ impl Groups {
             repair_error: parking_lot::Mutex::default(),
             replication_blocked_reason: parking_lot::Mutex::default(),
             disputed_segments: parking_lot::Mutex::default(),
-            new_gaps: new_gaps.unwrap_or_default().into(),
+            new_gaps: NewGaps::of(new_gaps.unwrap_or_default()).into(),
             damaged_read_policy: on_damage,
             reopen_spec: again,
         });

@@ -40,12 +40,24 @@ struct PeerHashes {
 }
 
 impl Groups {
-    /// Verifies segments without a digest against the other replicas. Runs until the node stops; spawn it once.
+    /// Verifies new gaps, and segments without a digest, against the other replicas. Runs until the node stops; spawn it once.
     pub async fn prove(self: Arc<Self>) {
-        loop {
-            tokio::time::sleep(COMPARE_INTERVAL).await;
-            self.verify_segments().await;
-        }
+        let segments = async {
+            loop {
+                tokio::time::sleep(COMPARE_INTERVAL).await;
+                self.verify_segments().await;
+            }
+        };
+        // Transactions may wait for these, and hashing can take minutes.
+        let gaps = async {
+            loop {
+                tokio::time::sleep(COMPARE_INTERVAL).await;
+                for group in self.iter_open() {
+                    self.compare_gaps(&group).await;
+                }
+            }
+        };
+        futures_util::future::join(segments, gaps).await;
     }
 
     /// Runs one round: hashes the segments without a digest, and compares them and the disputed ones with the other replicas.

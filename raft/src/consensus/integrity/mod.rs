@@ -12,7 +12,10 @@ use crate::disk::unless_hanging;
 use crate::journal::Journal;
 
 /// One replica's turn in a loop of checks. `None` if the replica closes, or one of its disk calls hangs.
-async fn check_unless_stuck<T>(journal: &Journal, check: impl Future<Output = T>) -> Option<T> {
+pub(super) async fn check_unless_stuck<T>(
+    journal: &Journal,
+    check: impl Future<Output = T>,
+) -> Option<T> {
     let checked = unless_hanging(|| journal.hangs(), journal.owner().run(check));
     checked.await?.ok()
 }

@@ -217,8 +217,6 @@ impl Groups {
             .into_iter()
             .partition(|group| group.journal().is_damaged());
         let down = down.chain(holed.into_iter().map(RepairTask::DamagedSegments));
-        let with_gaps = sound.iter().filter(|it| !it.new_gaps.lock().is_empty());
-        let down = down.chain(Vec::from_iter(with_gaps.cloned().map(RepairTask::NewGaps)));
         let full = sound
             .into_iter()
             .filter(|group| group.trim_could_free_space());
@@ -232,7 +230,6 @@ impl Groups {
                 self.attempt(&group, self.repair_segments(&group)).await
             }
             RepairTask::DivergedLog(group) => self.repair_divergence(&group).await,
-            RepairTask::NewGaps(group) => self.compare_gaps(&group).await,
             RepairTask::StoppedReplica(group) => self.reopen_stopped_replica(&group).await,
             RepairTask::FreeDiskSpace(group) => {
                 self.attempt(&group, self.free_space_by_trim(&group)).await
@@ -400,7 +397,9 @@ impl Groups {
     }
 
     pub(crate) fn repair_sources(&self, group: &Group) -> RepairSources {
-        let nodes = self.assignments.other_nodes(group.id);
+        let mut nodes = self.assignments.other_nodes(group.id);
+        let first = group.new_gaps.lock().source;
+        nodes.sort_by_key(|node| Some(*node) != first);
         RepairSources {
             group: group.id(),
             nodes,
@@ -445,7 +444,6 @@ enum RepairTask {
     OfflineReplica(Arc<OfflineReplica>),
     DamagedSegments(Arc<Group>),
     DivergedLog(Arc<Group>),
-    NewGaps(Arc<Group>),
     StoppedReplica(Arc<Group>),
     FreeDiskSpace(Arc<Group>),
 }
@@ -456,7 +454,6 @@ impl RepairTask {
             Self::OfflineReplica(down) => (down.group, down.owner.replica_id()),
             Self::DamagedSegments(group)
             | Self::DivergedLog(group)
-            | Self::NewGaps(group)
             | Self::StoppedReplica(group)
             | Self::FreeDiskSpace(group) => (group.id, group.replica),
         }

@@ -130,17 +130,12 @@ impl RepairSources {
         Ok(envelope::decode(reply)?)
     }
 
-    /// What `node` holds in `gap`. `None` if it does not tell.
-    pub(crate) async fn gap(
-        &self,
-        node: NodeId,
-        gap: GapRange,
-        has_batches: bool,
-    ) -> Option<GapReply> {
+    /// What `node` holds at an offset in `gap`. `None` if it does not tell.
+    pub(crate) async fn gap(&self, node: NodeId, gap: GapRange, at: u64) -> Option<GapReply> {
         let message = envelope::encode(&GapMessage {
             group: self.group,
             gap,
-            has_batches,
+            at,
             timeout_ms: REQUEST_TIMEOUT_MS,
         });
         self.peers.is_alive(node).then_some(())?;

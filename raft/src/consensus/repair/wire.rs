@@ -120,8 +120,8 @@ imprint_proto::envelope! {
     pub(crate) struct GapMessage: version 0, compat 0 {
         group: u64,
         gap: GapRange,
-        /// Of the sender.
-        has_batches: bool,
+        /// The offset in it that is compared.
+        at: u64,
         timeout_ms: u32,
     }
 }
@@ -130,9 +130,12 @@ imprint_proto::envelope! {
     /// The reply to [`GapMessage`].
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct GapReply: version 0, compat 0 {
-        is_trimmed: bool,
-        /// False if it has only stand-ins there.
-        has_batches: bool,
+        /// False for stand-ins. `None` if the offset is trimmed or in history.
+        has_batches: Option<bool>,
+        /// The same holds below this offset.
+        until: u64,
+        /// The log end, or 0 if the log has damage.
+        whole_below: u64,
     }
 }
 

@@ -215,8 +215,8 @@ impl Mend {
         };
         for range in &self.damaged_ranges {
             let reason = match range.kind {
-                DamageKind::Foreign => QuarantineReason::Foreign,
                 _ if self.has_stand_in => QuarantineReason::AbandonedByOperator,
+                DamageKind::Foreign => QuarantineReason::Foreign,
                 _ => QuarantineReason::Damaged,
             };
             let to = range.to_byte.unwrap_or(file_len).min(tail);

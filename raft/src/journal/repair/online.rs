@@ -1,7 +1,6 @@
 //! Repair on an open journal: plans a local repair, and serves batches for a peer's.
 
 use std::io;
-use std::ops::Range;
 use std::sync::Arc;
 
 use crate::disk::{OpenMode, ReadAheadBuffer};
@@ -30,35 +29,22 @@ impl Journal {
         };
         let end =
             end.ok_or_else(|| io::Error::other("the end of a truncation is not in the log"))?;
-        self.quarantine_offsets(reason, end..u64::MAX)
-    }
-
-    /// As [`Journal::quarantine_after`], for whole batches at `offsets`.
-    pub(crate) fn quarantine_offsets(
-        &self,
-        reason: QuarantineReason,
-        offsets: Range<u64>,
-    ) -> io::Result<()> {
-        let mut segments: Vec<(Arc<Segment>, u64)> = {
-            let shape = &self.inner.lock().metadata;
-            let with_end = |it: &Arc<Segment>| (Arc::clone(it), shape.end_offset_of(it));
-            shape.segments.iter().map(with_end).collect()
+        let behind: Vec<Arc<Segment>> = {
+            let inner = self.inner.lock();
+            let shape = &inner.metadata;
+            let is_behind = |segment: &&Arc<Segment>| shape.end_offset_of(segment) > end;
+            shape.segments.iter().filter(is_behind).cloned().collect()
         };
-        segments.retain(|(it, end)| it.name.base_offset < offsets.end && *end > offsets.start);
         let disk = self.io.disk.as_ref();
         let quarantine = Quarantine::of(disk, &self.dir, self.group)?;
-        for (segment, end) in segments {
-            let from = match segment.name.base_offset >= offsets.start {
+        for segment in behind {
+            let from = match segment.name.base_offset >= end {
                 true => 0,
-                false => self.end_of_batch(&segment, offsets.start)?.0,
+                false => self.end_of_batch(&segment, end)?.0,
             };
-            let to = match end <= offsets.end {
-                true => segment.len(),
-                false => self.end_of_batch(&segment, offsets.end)?.0,
-            };
-            let path = segment.path();
+            let (path, len) = (segment.path(), segment.len());
             let file = disk.open(&path, OpenMode::Read)?;
-            quarantine.copy_range(reason, &path, file.as_ref(), from..to)?;
+            quarantine.copy_range(reason, &path, file.as_ref(), from..len)?;
         }
         Ok(())
     }

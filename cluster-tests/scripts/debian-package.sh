@@ -28,7 +28,7 @@ install -t "$tree/usr/bin" ../imprint-back-to-kafka
 install -D -m 644 -t "$tree/lib/systemd/system" imprint.service
 install -D -m 644 -t "$tree/etc/imprint" imprint.toml
 install -D -m 644 "$ROOT/LICENSE" "$tree/usr/share/doc/imprint/copyright"
-cp -R --no-preserve=mode "$ROOT/docs" "$tree/usr/share/doc/imprint"
+cp -R --no-preserve=mode "$ROOT"/{CHANGELOG.md,docs} "$tree/usr/share/doc/imprint"
 size=$(du -sk --apparent-size "$tree" | cut -f 1)
 install -D -t "$tree/DEBIAN" postinst prerm postrm
 echo /etc/imprint/imprint.toml >"$tree/DEBIAN/conffiles"

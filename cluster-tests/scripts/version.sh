@@ -9,7 +9,6 @@ source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 cd "$ROOT"
 
 FILES=(Cargo.toml Cargo.lock proto/fuzz/Cargo.lock node/deploy/helm/Chart.yaml)
-TABLE=docs/versions.md
 current=$(version)
 
 # with_version VERSION FILE: prints the file as it should be. The fuzz targets' own crate has no version to keep.
@@ -22,14 +21,14 @@ with_version() {
 }
 
 # How the row of the release in progress begins.
-row() { echo "| [$1](../CHANGELOG.md#${1//./}), this one | |"; }
+row() { echo "| [$1](#${1//./}), this one | |"; }
 
 check() {
   local file wrong=()
   for file in "${FILES[@]}"; do
     with_version "$current" "$file" | diff "$file" - >&2 || wrong+=("$file")
   done
-  [[ $(grep -F ', this one |' "$TABLE") == "$(row "$current")"* ]] || wrong+=("$TABLE")
+  [[ $(grep -F ', this one |' CHANGELOG.md) == "$(row "$current")"* ]] || wrong+=("the table in CHANGELOG.md")
   grep -qsxF "## $current" CHANGELOG.md || wrong+=(CHANGELOG.md)
   [[ ${1-v$current} == "v$current" ]] || wrong+=("the tag '$1'")
   ((${#wrong[@]} == 0)) || die "Cargo.toml has the version $current, unlike: ${wrong[*]}"
@@ -46,7 +45,7 @@ raise() {
     printf '%s\n' "$text" >"$file"
   done
   # The new release starts at the logical version of the last one.
-  sed -Ei "s@^(\| .*), this one \| \|( [0-9]+ \|)@$(row "$new")\2 |\n\1 | $commit |\2@" "$TABLE"
+  sed -Ei "s@^(\| .*), this one \| \|( [0-9]+ \|)@$(row "$new")\2 |\n\1 | $commit |\2@" CHANGELOG.md
   sed -i "s/^## $current\$/## $new\n\n&/" CHANGELOG.md
   current=$new check
 }

@@ -24,7 +24,7 @@ pub enum Outcome {
 
 /// Why a call failed, after the client's own retries. Cheap to move and to clone.
 ///
-/// Match on [`reason`](Self::reason); `docs/errors.md` lists the server's reasons. After a write, check
+/// Match on [`reason`](Self::reason); `docs/reference/errors.md` lists the server's reasons. After a write, check
 /// [`outcome`](Self::outcome) first: with [`Outcome::Unknown`] the write may have taken effect, whatever the reason, because
 /// an earlier attempt may have succeeded.
 ///
@@ -226,7 +226,7 @@ impl ClientError {
         self.0.code
     }
 
-    /// The stable reason, such as `TOPIC_NOT_FOUND`. `docs/errors.md` lists the server's reasons.
+    /// The stable reason, such as `TOPIC_NOT_FOUND`. `docs/reference/errors.md` lists the server's reasons.
     pub fn reason(&self) -> Option<&str> {
         self.0.details.reason.as_deref()
     }

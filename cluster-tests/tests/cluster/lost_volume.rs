@@ -18,7 +18,7 @@ const TOPIC: &str = "events";
 const BULK: &str = "bulk";
 /// The one that lets a volume be replaced.
 const VERSION: u32 = 2;
-/// Refused: see docs/errors.md.
+/// Refused: see docs/reference/errors.md.
 const EXIT_REFUSED: i32 = 12;
 const EXIT_DATA_DIR: i32 = 10;
 /// Batches of a MiB that the node held when its volume was lost.

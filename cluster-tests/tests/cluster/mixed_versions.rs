@@ -21,7 +21,7 @@ use crate::released::{VERSION_2, binary_in};
 const VERSION_1: &str = "CLUSTER_TESTS_VERSION_1_BIN";
 pub const TOPIC: &str = "events";
 const NODES: [u64; 3] = [1, 2, 3];
-/// The data directory can't be used; the cluster refuses the node: see docs/errors.md.
+/// The data directory can't be used; the cluster refuses the node: see docs/reference/errors.md.
 const EXIT_DATA_DIR: i32 = 10;
 const EXIT_REFUSED: i32 = 12;
 

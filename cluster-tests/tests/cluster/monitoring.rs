@@ -218,7 +218,7 @@ impl Drop for Prometheus {
 #[test]
 fn every_alert_has_a_remedy_and_a_firing_and_a_quiet_case() {
     let (rules, cases) = (read("observe/alerts.yml"), read("observe/alerts.test.yml"));
-    let (manual, errors) = (read("monitoring.md"), read("errors.md"));
+    let (manual, errors) = (read("monitoring.md"), read("reference/errors.md"));
     assert_eq!(
         rules.matches("- alert: ").count(),
         manual.matches("\n| `Imprint").count()

@@ -12,7 +12,7 @@ image:
 # Nodes. Change it with `helm upgrade`, which adds and removes members, and not with `kubectl scale`.
 replicas: 3
 
-# Node settings of docs/configuration.md, nested or with dots, such as `kafka.auto_create_topics: true`.
+# Node settings of docs/reference/configuration.md, nested or with dots, such as `kafka.auto_create_topics: true`.
 settings: {}
 # Further variables of the nodes, as in a container's `env`.
 env: []
@@ -83,7 +83,7 @@ auth:
   users: []
 
 # Topics to create, grow and configure. Nothing here deletes a record, and what an item does not name stays as it is.
-# `config` takes the topic settings of docs/topic-settings.md and Kafka's topic configs.
+# `config` takes the topic settings of docs/reference/topic-settings.md and Kafka's topic configs.
 #   - {name: orders, partitions: 6, replicas: 3, config: {retention.ms: 7d, protected: true}}
 topics: []
 

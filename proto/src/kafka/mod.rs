@@ -8,7 +8,7 @@
 //!
 //! One record batch becomes exactly one stored batch, so it commits atomically. A packed batch holds it verbatim. A plain
 //! batch has a frame per record and loses nothing but the compression: what a frame cannot express goes into one more header,
-//! the *extra*. `docs/on-disk.md` has the table.
+//! the *extra*. `docs/internals/on-disk.md` has the table.
 
 pub(crate) mod extra;
 mod fetched;

@@ -1,6 +1,6 @@
 //! A node's data directory: the names in it, and the files that belong to no Raft group.
 //!
-//! `docs/on-disk.md` has the formats. This module must not know the journal, the state log or the meta store.
+//! `docs/internals/on-disk.md` has the formats. This module must not know the journal, the state log or the meta store.
 
 pub mod expiry_time;
 pub mod identity;

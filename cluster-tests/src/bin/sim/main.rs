@@ -1,4 +1,4 @@
-//! A whole cluster in one process, under simulated time, network and disk. See `docs/simulator.md`.
+//! A whole cluster in one process, under simulated time, network and disk. See `docs/internals/simulator.md`.
 //!
 //! A seed gives a [`plan`]. The [`scenario`] runs it: the real node code in a simulated [`world`], clients from
 //! [`workload`], [`faults`], then a liveness phase. The [`check`]s run throughout, and the first violation ends the process.

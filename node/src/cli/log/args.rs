@@ -10,7 +10,7 @@ use std::path::PathBuf;
 #[command(after_help = "\
 A data directory holds `identity` and `formation` (the node's identity), `state/a.log` and `state/b.log` (two copies of the state \
 log: votes, control entries and synced offsets of all Raft groups), `groups/GROUP/*.seg` (the messages), `meta/` (the metadata store) and \
-`quarantine/` (data set aside by repairs). docs/on-disk.md specifies the formats.
+`quarantine/` (data set aside by repairs). docs/internals/on-disk.md specifies the formats.
 
 These commands need no cluster and also work on a copy of a directory. Only `repair` without --dry-run writes.
 

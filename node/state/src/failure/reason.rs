@@ -237,11 +237,14 @@ mod tests {
     /// With UPDATE_DOCS set, the page is written instead of compared.
     #[test]
     fn the_reference_page_is_current() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/errors.md");
+        let path = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../docs/reference/errors.md"
+        );
         if std::env::var_os("UPDATE_DOCS").is_some() {
             std::fs::write(path, reference()).expect("written");
         }
-        let page = std::fs::read_to_string(path).expect("docs/errors.md");
+        let page = std::fs::read_to_string(path).expect("docs/reference/errors.md");
         assert!(page == reference(), "run the tests once with UPDATE_DOCS=1");
     }
 

@@ -1,6 +1,6 @@
 //! The table of a switch's findings: each code with the steps that it can stop, and the flag that overrides that.
 //!
-//! The codes are promised in JSON. `docs/findings.md` and `imprint explain` are made from this table.
+//! The codes are promised in JSON. `docs/reference/findings.md` and `imprint explain` are made from this table.
 
 use imprint_proto::v1::SwitchStep as Step;
 

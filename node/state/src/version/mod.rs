@@ -737,7 +737,7 @@ mod tests {
     /// With UPDATE_DOCS set, the table is written instead of compared. Its last column is written by hand.
     #[test]
     fn the_documented_features_are_the_declared_ones() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/wire.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/internals/wire.md");
         let mut page = std::fs::read_to_string(path).expect("the page");
         let start = page.find("<!-- features -->").expect("a start");
         let end = page.find("<!-- /features -->").expect("an end");

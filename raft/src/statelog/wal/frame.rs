@@ -1,4 +1,4 @@
-//! The frames of the write-ahead log; `docs/on-disk.md` has the format.
+//! The frames of the write-ahead log; `docs/internals/on-disk.md` has the format.
 
 use std::io;
 use std::ops::{Range, RangeInclusive};

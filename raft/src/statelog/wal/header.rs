@@ -1,4 +1,4 @@
-//! The header of a file of the write-ahead log; `docs/on-disk.md` has the format.
+//! The header of a file of the write-ahead log; `docs/internals/on-disk.md` has the format.
 
 use std::io;
 

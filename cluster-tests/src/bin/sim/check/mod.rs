@@ -34,7 +34,7 @@ pub use log::{HeaderHarm, Log, Partition};
 pub(crate) use messages::LABEL_HEADER;
 pub use messages::MessageId;
 
-/// `docs/simulator.md` states each in full.
+/// `docs/internals/simulator.md` states each in full.
 #[derive(Debug, Clone, Copy)]
 pub enum Invariant {
     AcknowledgedIsStored,

@@ -1,4 +1,4 @@
-//! `docs/configuration.md`.
+//! `docs/reference/configuration.md`.
 
 use super::{KEYS, Scope};
 
@@ -26,7 +26,7 @@ pub fn reference() -> String {
          ## Settings\n\n\
          A key's environment variable is `IMPRINT_` and the key in capitals, with `_` for the dot: \
          `IMPRINT_LISTEN_CLIENT` sets `listen.client`.\n\n\
-         A setting belongs to its node, or to the [cluster](cluster-settings.md), with its name in Kafka if it has one. \
+         A setting belongs to its node, or to the [cluster](../cluster-settings.md), with its name in Kafka if it has one. \
          Health names a *compared* one that differs between nodes.\n\n\
          | key | belongs to | allowed | default | meaning |\n|---|---|---|---|---|\n",
     );
@@ -63,11 +63,14 @@ mod tests {
     /// With UPDATE_DOCS set, the page is written instead of compared.
     #[test]
     fn the_reference_page_is_current() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
+        let path = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../docs/reference/configuration.md"
+        );
         if std::env::var_os("UPDATE_DOCS").is_some() {
             std::fs::write(path, reference()).expect("written");
         }
-        let page = std::fs::read_to_string(path).expect("docs/configuration.md");
+        let page = std::fs::read_to_string(path).expect("docs/reference/configuration.md");
         assert!(page == reference(), "run the tests once with UPDATE_DOCS=1");
     }
 }

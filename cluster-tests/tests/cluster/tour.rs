@@ -72,6 +72,14 @@ pub fn run(script: &str) -> (String, String) {
 }
 
 #[test]
+fn the_readme_leads_to_a_first_message() {
+    let script = blocks(&document("README.md"), "```sh first-message");
+    let _one_cluster_at_a_time = Cluster::lock();
+    let (stdout, _) = run(&format!("trap 'kill %1; wait %1' EXIT\n{script}"));
+    assert!(stdout.lines().any(|line| line == "hello"), "{stdout}");
+}
+
+#[test]
 fn the_tour_runs_as_it_stands() {
     let script = blocks(&document("docs/tour.md"), "```sh tour");
     assert!(script.contains("imprint dev"), "there is no tour");

@@ -16,7 +16,7 @@ jobs:
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
-      - run: cluster-tests/scripts/release-files.sh "$GITHUB_REF_NAME"
+      - run: node/deploy/scripts/release-files.sh "$GITHUB_REF_NAME"
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.runner }}
@@ -41,8 +41,8 @@ jobs:
           helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
         env:
           TOKEN: ${{ github.token }}
-      - run: cluster-tests/scripts/publish.sh "ghcr.io/$GITHUB_REPOSITORY" dist
-      - run: cluster-tests/scripts/release-notes.sh "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" >notes.md
+      - run: node/deploy/scripts/publish.sh "ghcr.io/$GITHUB_REPOSITORY" dist
+      - run: node/deploy/scripts/release-notes.sh "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" >notes.md
       - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "Imprint ${GITHUB_REF_NAME#v}" --notes-file notes.md dist/*
         env:
           GH_TOKEN: ${{ github.token }}

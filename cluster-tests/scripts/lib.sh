@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2034
-# What the scripts here share: paths, messages, polling and the toolchain. Sourced, not run.
+# What the scripts here and in node/deploy/scripts share: paths, messages, polling and the toolchain. Sourced, not run.
 
 ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 TARGET=${CARGO_TARGET_DIR:-$ROOT/target}

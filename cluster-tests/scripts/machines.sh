@@ -34,7 +34,7 @@ make_machine() {
 # build_package IMPRINT REVISION DESTINATION
 build_package() {
   local package
-  package=$(REVISION=$2 CARGO_TARGET_DIR=$work "$ROOT/cluster-tests/scripts/debian-package.sh" "$1") && mv "$package" "$3"
+  package=$(REVISION=$2 CARGO_TARGET_DIR=$work "$ROOT/node/deploy/scripts/debian-package.sh" "$1") && mv "$package" "$3"
 }
 
 # boot NAME: its only network is loopback.

@@ -8,6 +8,7 @@ set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/checks.sh"
 
 SCRIPTS=$ROOT/cluster-tests/scripts
+PACKAGING=$ROOT/node/deploy/scripts
 PATH=$CACHE/helm/bin:$CACHE/registry/usr/bin:$PATH
 REGISTRY=127.0.0.1:5000
 REPOSITORY=$REGISTRY/owner/imprint
@@ -69,7 +70,7 @@ start() {
   until_true 60 docker info && until_true 60 curl -f "$REGISTRY/v2/"
 }
 
-save_own() { docker load -i "$work/image.tar" && own=$("$SCRIPTS/release-image.sh"); }
+save_own() { docker load -i "$work/image.tar" && own=$("$PACKAGING/release-image.sh"); }
 
 # Written by hand, since older engines ignore the --platform of `docker import`.
 save_other() {
@@ -78,7 +79,7 @@ save_other() {
   read -r layer _ < <(tar -c LICENSE | tee "$work/layer.tar" | sha256sum)
   jq -n "{os: \"linux\", architecture: \"$architecture\", config: {}, rootfs: {type: \"layers\", diff_ids: [\"sha256:$layer\"]}}" >"$work/config.json"
   echo '[{"Config": "config.json", "Layers": ["layer.tar"], "RepoTags": ["stand-in:latest"]}]' >"$work/manifest.json"
-  tar -C "$work" -c manifest.json config.json layer.tar | docker load && "$SCRIPTS/release-image.sh" stand-in
+  tar -C "$work" -c manifest.json config.json layer.tar | docker load && "$PACKAGING/release-image.sh" stand-in
 }
 
 mislabelled() {
@@ -87,7 +88,7 @@ mislabelled() {
 }
 
 # With capitals, as GitHub may spell it.
-publish() { "$SCRIPTS/publish.sh" "${REPOSITORY/owner/Owner}" "$work/dist"; }
+publish() { "$PACKAGING/publish.sh" "${REPOSITORY/owner/Owner}" "$work/dist"; }
 
 platforms() { docker manifest inspect --insecure "$CLUSTER_IMAGE" | jq -c '[.manifests[].platform | "\(.os)/\(.architecture)"] | sort'; }
 

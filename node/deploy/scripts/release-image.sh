@@ -5,7 +5,7 @@
 # usage: release-image.sh [IMAGE]     default: imprint:dev
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
-source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../../../cluster-tests/scripts/lib.sh"
 
 image=${1:-$IMAGE}
 case $(docker image inspect -f '{{.Architecture}}' "$image") in

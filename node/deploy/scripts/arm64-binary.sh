@@ -3,7 +3,7 @@
 # Without `rustup target add aarch64-unknown-linux-gnu`, it also compiles the standard library, from conda-forge's copy of the source.
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
-source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../../../cluster-tests/scripts/lib.sh"
 
 triple=aarch64-unknown-linux-gnu flags=()
 cd "$ROOT"

@@ -5,7 +5,7 @@
 # usage: publish.sh REPOSITORY DIR     such as ghcr.io/OWNER/NAME; DIR has both images, and gets the packaged chart
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
-source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../../../cluster-tests/scripts/lib.sh"
 [[ $# == 2 && $1 == */* ]] || die "usage: publish.sh REPOSITORY DIR"
 
 # GitHub's names may have capitals, but not a registry's.

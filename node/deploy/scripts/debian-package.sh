@@ -6,7 +6,7 @@
 # REVISION  orders the packages of one version (default: the time of the last commit)
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
-source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../../../cluster-tests/scripts/lib.sh"
 
 binary=$(release_binary "$@")
 case $(LC_ALL=C readelf --file-header "$binary") in

@@ -5,15 +5,15 @@
 # usage: release-files.sh TAG      the tag must be "v" and the version in Cargo.toml
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
-source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../../../cluster-tests/scripts/lib.sh"
 cd "$ROOT"
-cluster-tests/scripts/version.sh --check "$*"
+node/deploy/scripts/version.sh --check "$*"
 
 binary=$WORK/release-files/imprint
 mkdir -p "${binary%/*}"
 # An attestation would make the image a list, which publish.sh could not put into its own.
 BUILDX_NO_DEFAULT_ATTESTATIONS=1 CLUSTER_IMAGE=$IMAGE BUILD_PROFILE=lto docker compose build >&2
 copy_from_image "$binary"
-cluster-tests/scripts/release-archive.sh "$binary"
-cluster-tests/scripts/debian-package.sh "$binary"
-cluster-tests/scripts/release-image.sh
+node/deploy/scripts/release-archive.sh "$binary"
+node/deploy/scripts/debian-package.sh "$binary"
+node/deploy/scripts/release-image.sh

@@ -5,7 +5,7 @@
 #        version.sh --check [TAG]      with a tag, also that it is "v" and the version
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
-source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../../../cluster-tests/scripts/lib.sh"
 cd "$ROOT"
 
 FILES=(Cargo.toml Cargo.lock proto/fuzz/Cargo.lock node/deploy/helm/Chart.yaml)

@@ -6,7 +6,7 @@
 # PLATFORM  the binary's, such as linux-aarch64 (default: this machine's)
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
-source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../../../cluster-tests/scripts/lib.sh"
 
 binary=$(release_binary "$@")
 name=imprint-$(version)-${PLATFORM:-$(uname -sm | tr 'A-Z ' 'a-z-')}

@@ -4,7 +4,7 @@
 # usage: release-notes.sh URL      the repository's, such as https://github.com/OWNER/NAME
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
-source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+source "$(dirname "${BASH_SOURCE[0]}")/../../../cluster-tests/scripts/lib.sh"
 
 files=${1:?usage: release-notes.sh URL}/blob/v$(version)
 # A link is relative if it has no colon. The last rule takes what the one before it has left.

@@ -32,8 +32,10 @@ RUN sh /build.sh proto client node/schemas
 COPY raft raft
 RUN sh /build.sh raft
 COPY node/mirror node/mirror
+COPY node/base node/base
+RUN sh /build.sh node/mirror node/base
 COPY node/state node/state
-RUN sh /build.sh node/mirror node/state
+RUN sh /build.sh node/state
 COPY node/core node/core
 RUN sh /build.sh node/core
 COPY node/console node/console

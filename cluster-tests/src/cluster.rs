@@ -247,7 +247,7 @@ impl Cluster {
     }
 
     async fn prepare_nodes(count: usize) -> Cluster {
-        imprint_node_state::file_limit::raise();
+        imprint_node_base::file_limit::raise();
         let (slot, lock) = take_slot().await;
         let dir = TempDir::new().expect("a temporary directory");
         let ports = free_ports(slot, 5 * count);

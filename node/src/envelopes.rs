@@ -4,14 +4,14 @@
 //! decoder of a peer's bytes to [`decoders`] by hand.
 
 use bytes::Bytes;
-use imprint_node_core::core::operations;
+use imprint_node_base::failure::{Failure, Reason};
+use imprint_node_core::operations;
 use imprint_node_state::controller::ControllerMachine;
 use imprint_node_state::controller::command::{self, Answer, Command};
 use imprint_node_state::controller::maintenance;
 use imprint_node_state::controller::mirrors;
 use imprint_node_state::controller::records;
 use imprint_node_state::controller::standby;
-use imprint_node_state::failure::{Failure, Reason};
 use imprint_node_state::forward::{ForwardReply, Forwarded, ops, wire};
 use imprint_node_state::replicated::StateMachine;
 use imprint_node_state::{consumer_groups, disk_space, formation};
@@ -135,7 +135,7 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<consumer_groups::consumer::ConsumerGroup>(),
         Kind::of::<ops::GroupCallRecord>(),
         Kind::of::<ops::PlaceQuery>(),
-        Kind::of::<imprint_node_core::core::RecordTimeQuery>(),
+        Kind::of::<imprint_node_core::RecordTimeQuery>(),
         Kind::of::<ops::ContentsQuery>(),
         Kind::of::<ops::PlaceState>(),
         Kind::of::<ops::ReplicaQuery>(),
@@ -145,11 +145,11 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<wire::RequestHead>(),
         Kind::of::<wire::ReplyHead>(),
         Kind::of::<wire::FailureRecord>(),
-        Kind::of::<imprint_node_state::access::users::Users>(),
-        Kind::of::<imprint_node_state::access::users::UserRecord>(),
-        Kind::of::<imprint_node_state::access::users::TokenRecord>(),
-        Kind::of::<imprint_node_state::access::password::PasswordRecord>(),
-        Kind::of::<imprint_node_state::access::rights::AclRecord>(),
+        Kind::of::<imprint_node_base::access::users::Users>(),
+        Kind::of::<imprint_node_base::access::users::UserRecord>(),
+        Kind::of::<imprint_node_base::access::users::TokenRecord>(),
+        Kind::of::<imprint_node_base::access::password::PasswordRecord>(),
+        Kind::of::<imprint_node_base::access::rights::AclRecord>(),
         Kind::of::<imprint_node_state::controller::users::PutUser>(),
         Kind::of::<imprint_node_state::controller::users::DeleteUser>(),
         Kind::of::<imprint_node_state::controller::users::PutToken>(),
@@ -202,27 +202,27 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<mirrors::offsets::HoldCheckpoint>(),
         Kind::of::<mirrors::links::ExcludeTopics>(),
         Kind::of::<consumer_groups::mirrored::FollowGroup>(),
-        Kind::of::<imprint_node_core::core::mirrors::Progress>(),
-        Kind::of::<imprint_node_core::core::mirrors::LinkNotes>(),
-        Kind::of::<imprint_node_core::core::mirrors::MirrorReport>(),
-        Kind::of::<imprint_node_core::core::mirrors::SealedEnd>(),
+        Kind::of::<imprint_node_core::mirrors::Progress>(),
+        Kind::of::<imprint_node_core::mirrors::LinkNotes>(),
+        Kind::of::<imprint_node_core::mirrors::MirrorReport>(),
+        Kind::of::<imprint_node_core::mirrors::SealedEnd>(),
         Kind::of::<consumer_groups::mirrored::MirrorOffsets>(),
-        Kind::of::<imprint_node_core::core::VerifyCopy>(),
-        Kind::of::<imprint_node_core::core::HashQuery>(),
-        Kind::of::<imprint_node_core::core::HashProgress>(),
+        Kind::of::<imprint_node_core::VerifyCopy>(),
+        Kind::of::<imprint_node_core::HashQuery>(),
+        Kind::of::<imprint_node_core::HashProgress>(),
         Kind::of::<imprint_node_state::retention::mirrored::KafkaCount>(),
         Kind::of::<imprint_node_state::retention::mirrored::KafkaCountQuery>(),
         Kind::of::<imprint_node_state::retention::mirrored::KafkaCounts>(),
         Kind::of::<imprint_node_state::retention::mirrored::KafkaCountRecord>(),
-        Kind::of::<imprint_node_core::core::readers::ReadersQuery>(),
-        Kind::of::<imprint_node_core::core::readers::AskedTopic>(),
-        Kind::of::<imprint_node_core::core::readers::Reader>(),
-        Kind::of::<imprint_node_core::core::readers::Positions>(),
-        Kind::of::<imprint_node_core::core::readers::ReadersReply>(),
+        Kind::of::<imprint_node_core::readers::ReadersQuery>(),
+        Kind::of::<imprint_node_core::readers::AskedTopic>(),
+        Kind::of::<imprint_node_core::readers::Reader>(),
+        Kind::of::<imprint_node_core::readers::Positions>(),
+        Kind::of::<imprint_node_core::readers::ReadersReply>(),
         Kind::of::<imprint_node_state::tiering::probe::BucketProbe>(),
-        Kind::of::<imprint_node_core::core::PurgePartition>(),
-        Kind::of::<imprint_node_state::access::bindings::Binding>(),
-        Kind::of::<imprint_node_state::access::bindings::Bindings>(),
+        Kind::of::<imprint_node_core::PurgePartition>(),
+        Kind::of::<imprint_node_base::access::bindings::Binding>(),
+        Kind::of::<imprint_node_base::access::bindings::Bindings>(),
         Kind::of::<imprint_node_state::controller::kafka_access::ChangeBindings>(),
         Kind::of::<imprint_node_state::controller::kafka_access::CredentialChange>(),
         Kind::of::<imprint_node_state::controller::kafka_access::ChangeCredentials>(),
@@ -235,8 +235,8 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<imprint_node_state::controller::restore::topic::BeginTopicRestore>(),
         Kind::of::<imprint_node_state::controller::restore::topic::FinishTopicRestore>(),
     ];
-    all.extend(imprint_node_core::core::transactions::calls::envelopes());
-    all.extend(imprint_node_core::core::queues::calls::envelopes());
+    all.extend(imprint_node_core::transactions::calls::envelopes());
+    all.extend(imprint_node_core::queues::calls::envelopes());
     all.extend(imprint_node_state::schemas::envelopes());
     all
 }

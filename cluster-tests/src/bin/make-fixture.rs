@@ -42,7 +42,7 @@ async fn main() -> ExitCode {
 async fn make(target: &Path) {
     let mut cluster = Cluster::start_kafka(&[producers::LIMIT]).await;
     cluster
-        .wait_version(imprint_node_state::version::LATEST)
+        .wait_version(imprint_node_base::version::LATEST)
         .await;
     let topic = fixture::write_features(&mut cluster, Contents::LATEST).await;
     mirrored::write(&mut cluster).await;

@@ -95,7 +95,7 @@ async fn answers(connection: &mut TcpStream) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long; needs an open-file limit of 14,000"]
 async fn long_a_default_node_serves_ten_thousand_connections_and_warns_before_it_is_full() {
-    let limit = imprint_node_state::file_limit::raise();
+    let limit = imprint_node_base::file_limit::raise();
     assert!(
         limit.is_none_or(|limit| limit >= 14_000),
         "raise `ulimit -Hn`"

@@ -11,8 +11,9 @@ use imprint_cluster_tests::fixture::kafka_parity;
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::Load;
 use imprint_corpus::eventually;
-use imprint_node_core::core::CONTROLLER;
-use imprint_node_state::{controller::Command, version::LATEST};
+use imprint_node_base::version::LATEST;
+use imprint_node_core::CONTROLLER;
+use imprint_node_state::controller::Command;
 use imprint_proto::batch::batches_in;
 
 use crate::released::{VERSION_2, binary_in};

@@ -34,7 +34,7 @@ async fn work(member: &Member, order: QueueOrder) {
 async fn peak_with_backlog(backlog: u64, order: QueueOrder) -> u64 {
     let mut cluster = Cluster::start().await;
     cluster
-        .wait_version(imprint_node_state::version::LATEST)
+        .wait_version(imprint_node_base::version::LATEST)
         .await;
     cluster.create_topic(TOPIC, &[]).await;
     let (producer, is_ordered) = (Member::new(&cluster, TOPIC, ""), order == QueueOrder::Key);

@@ -22,7 +22,7 @@ const TOPIC: &str = "jobs";
 async fn start() -> Cluster {
     let cluster = Cluster::start().await;
     cluster
-        .wait_version(imprint_node_state::version::LATEST)
+        .wait_version(imprint_node_base::version::LATEST)
         .await;
     cluster
 }
@@ -60,7 +60,7 @@ async fn locks_counts_and_acceptances_survive_the_loss_of_every_node_and_a_move(
     let mut cluster = Cluster::prepare_growing(4, 0).await;
     cluster.start_all().await;
     cluster
-        .wait_version(imprint_node_state::version::LATEST)
+        .wait_version(imprint_node_base::version::LATEST)
         .await;
     let first = member(&cluster, TOPIC, &[]).await;
     first.produce(0..6).await;
@@ -258,7 +258,7 @@ async fn long_after_a_recovery_new_messages_at_lost_offsets_are_delivered() {
     cluster.set(&[("IMPRINT_BALANCE_LEADERS", "false")]);
     cluster.start_all().await;
     cluster
-        .wait_version(imprint_node_state::version::LATEST)
+        .wait_version(imprint_node_base::version::LATEST)
         .await;
     let first = member(&cluster, TOPIC, &[]).await;
     first.produce(0..2).await;

@@ -21,7 +21,7 @@ use imprint_cluster_tests::hold::{hold_audit, served, verify_equal};
 use imprint_cluster_tests::load::{Load, Pace};
 use imprint_cluster_tests::tamper::files_below;
 use imprint_corpus::eventually;
-use imprint_node_state::version::LATEST;
+use imprint_node_base::version::LATEST;
 
 use crate::kafka_clients::five_nodes;
 use crate::kafka_clients::mirror::{brisk, steps};

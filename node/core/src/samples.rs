@@ -1,6 +1,6 @@
 //! States for tests.
 
-use crate::controller::{Command, ControllerState, CreateTopic, NodeRecord, Verdict};
+use imprint_node_state::controller::{Command, ControllerState, CreateTopic, NodeRecord, Verdict};
 
 /// Three nodes and the topic `t`, with segments of 1 MiB.
 pub(crate) fn with_topic(partitions: u32, replication: u32) -> ControllerState {

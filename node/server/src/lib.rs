@@ -11,9 +11,11 @@ pub mod listener;
 pub mod node;
 pub mod serve;
 
-use imprint_node_core::{core, tasks};
+use imprint_node_base::{
+    access, config, failure, file_limit, logging, metrics, oidc, permits, request, support, tls,
+    turns, version,
+};
 use imprint_node_state::{
-    access, backend, cluster_time, config, consumer_groups, controller, disk_space, failure,
-    file_limit, formation, forward, logging, metrics, oidc, permits, queues, replicated, request,
-    schema_codecs, schemas, support, tls, transactions, turns, version,
+    backend, cluster_time, consumer_groups, controller, disk_space, formation, forward, queues,
+    replicated, schema_codecs, schemas, transactions,
 };

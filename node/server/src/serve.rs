@@ -21,9 +21,9 @@ use crate::{
     logging::{self, ExitOnPanic},
     node::{Node, NodeError, RunningNode, Seams, StorageError},
     support::{btree, private_file},
-    tasks::{cluster_settings, disk_monitor::StuckWatch},
     tls::LoadError,
 };
+use imprint_node_core::tasks::{cluster_settings, disk_monitor::StuckWatch};
 use imprint_raft::{
     causes::with_causes,
     disk::{Io, RealDisk, RealOffload},

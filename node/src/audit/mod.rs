@@ -8,7 +8,7 @@
 
 mod ledger;
 
-use imprint_node_state::support::btree;
+use imprint_node_base::support::btree;
 use std::collections::{BTreeMap, BTreeSet};
 
 use imprint_client::{Client, ClientError, Code, PollOptions, Position};

@@ -6,8 +6,8 @@ use super::exit::CliError;
 use super::output::{self, table};
 use clap::{ArgGroup, Args, Subcommand};
 use imprint_client::v1::{self, AclResource, AclRight};
-use imprint_node_state::access::rights::{describe, kind_name, right_name};
-use imprint_node_state::failure::Subreason;
+use imprint_node_base::access::rights::{describe, kind_name, right_name};
+use imprint_node_base::failure::Subreason;
 use serde_json::{Value, json};
 
 #[derive(Debug, Subcommand)]

@@ -5,11 +5,11 @@ use super::exit::CliError;
 use super::output::{self, table};
 use clap::{ArgGroup, Args};
 use imprint_client::v1::{self, BindingOperation, BindingResource};
-use imprint_node_state::access::{
+use imprint_node_base::access::{
     bindings::{CLUSTER_NAME, describe, operation_name, permission_name, resource_name},
     users::MAX_ACLS_PER_USER,
 };
-use imprint_node_state::failure::Subreason;
+use imprint_node_base::failure::Subreason;
 use serde_json::{Value, json};
 
 #[derive(Debug, Args)]

@@ -13,7 +13,7 @@ pub fn confirm(question: &str, yes: bool) -> Result<(), CliError> {
     if yes {
         return Ok(());
     }
-    let question = imprint_node_state::support::escape::line(question);
+    let question = imprint_node_base::support::escape::line(question);
     if !can_ask() {
         return Err(CliError::Usage(format!(
             "--yes is required without a terminal: {question}"

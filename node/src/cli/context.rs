@@ -4,7 +4,7 @@ use super::args::{Format, GlobalArgs, PartitionArgs};
 use super::connection::Resolved;
 use super::exit::CliError;
 use imprint_client::{Admin, Client, ClientOptions, Security};
-use imprint_node_state::support::runtime::ignores_hangup;
+use imprint_node_base::support::runtime::ignores_hangup;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 

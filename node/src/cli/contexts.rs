@@ -5,9 +5,9 @@ use super::connection::{self, saved};
 use super::exit::CliError;
 use super::output::{self, Table, say};
 use clap::Subcommand;
-use imprint_node_state::support::contexts::{Profile, Store};
-use imprint_node_state::support::private_file::name;
-use imprint_node_state::support::suggest::suggest;
+use imprint_node_base::support::contexts::{Profile, Store};
+use imprint_node_base::support::private_file::name;
+use imprint_node_base::support::suggest::suggest;
 use serde_json::{Value, json};
 
 #[derive(Debug, Subcommand)]

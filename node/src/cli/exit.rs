@@ -3,8 +3,8 @@
 use imprint_client::{
     ClientError, Code, ConnectError, ConsumeError, GroupError, Outcome, ProduceError, tls,
 };
-use imprint_node_state::failure::Reason;
-use imprint_node_state::support::escape;
+use imprint_node_base::failure::Reason;
+use imprint_node_base::support::escape;
 use imprint_raft::causes::with_causes;
 use std::io::{self, Write};
 use std::path::Path;
@@ -413,7 +413,7 @@ fn screaming(camel: &str) -> String {
 }
 
 fn status_of_reason(reason: &str) -> ExitStatus {
-    let known = imprint_node_state::failure::catalog().find(|(name, ..)| *name == reason);
+    let known = imprint_node_base::failure::catalog().find(|(name, ..)| *name == reason);
     known.map_or(ExitStatus::Failed, |(_, code, ..)| status_of(code))
 }
 

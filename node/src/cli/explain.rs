@@ -4,10 +4,8 @@ use super::args::Format;
 use super::exit::{CliError, reason_hint, status_of};
 use super::output::{self, table};
 use imprint_client::{CONNECTION_LOST, Code, NO_ANSWER, TLS_FAILED, UNREACHABLE};
-use imprint_node_state::{
-    failure::catalog,
-    support::{findings, link_view::step_name},
-};
+use imprint_node_base::failure::catalog;
+use imprint_node_core::mirrors::{findings, link_view::step_name};
 use serde_json::{Value, json};
 
 /// Reasons that the client reports itself, with whether a retry is safe.

@@ -13,7 +13,7 @@ use super::time::format_micros;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use imprint_client::{HeaderValue, KEY_HEADER, Record, UserHeader};
-use imprint_node_state::support::scalars::{scalar_bytes, scalar_text};
+use imprint_node_base::support::scalars::{scalar_bytes, scalar_text};
 use imprint_proto::batch::{HeaderKind, UserHeaderView};
 use imprint_proto::kafka::{EXTRA_HEADER, ExtraBuilder};
 use serde::de::IgnoredAny;

@@ -5,7 +5,7 @@ use super::exit::CliError;
 use super::output;
 use clap::Subcommand;
 use imprint_client::v1;
-use imprint_node_state::support::list::abridged;
+use imprint_node_base::support::list::abridged;
 use serde_json::json;
 
 /// Partitions that a warning names; the JSON has all.

@@ -73,7 +73,7 @@ use topic::TopicCommand;
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
-    imprint_node_state::support::runtime::tune_allocator();
+    imprint_node_base::support::runtime::tune_allocator();
     // Prints by itself and exits with 2 on a usage error, with 0 on --help and --version.
     let matches = Cli::command().get_matches();
     let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
@@ -133,7 +133,7 @@ fn ended(global: &args::GlobalArgs, result: Result<(), CliError>) -> ExitCode {
 fn run_client(global: &args::GlobalArgs, command: Command) -> ExitCode {
     let result = Context::new(global).and_then(|context| {
         let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(imprint_node_state::support::runtime::default_workers())
+            .worker_threads(imprint_node_base::support::runtime::default_workers())
             .enable_all()
             .build()?;
         let ended = runtime.block_on(dispatch(&context, command));

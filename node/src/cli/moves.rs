@@ -8,8 +8,8 @@ use super::progress::Progress;
 use super::units;
 use clap::{Args, Subcommand};
 use imprint_client::{ClientError, v1};
+use imprint_node_base::support::btree;
 use imprint_node_state::retention::format;
-use imprint_node_state::support::btree;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 

@@ -4,7 +4,7 @@
 
 use super::args::Format;
 use super::exit::CliError;
-use imprint_node_state::support::escape;
+use imprint_node_base::support::escape;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::{Value, json};
 use std::fs::File;
@@ -31,7 +31,7 @@ pub fn bulk_stdout() -> io::Result<BufWriter<File>> {
 pub fn write_data(out: &mut impl Write, data: &[u8]) -> io::Result<()> {
     static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
     match *IS_TERMINAL {
-        true => out.write_all(imprint_node_state::support::escape::bytes(data).as_bytes()),
+        true => out.write_all(imprint_node_base::support::escape::bytes(data).as_bytes()),
         false => out.write_all(data),
     }
 }

@@ -15,10 +15,10 @@ use imprint_client::{
     Guarantee, NewMessage, Outcome, Partitioner, ProduceError, Producer, ProducerOptions,
     TransactionOptions, UserHeader,
 };
+use imprint_node_base::support::{text_file, units::format_size};
 use imprint_node_state::{
     controller::settings::{Settings, TopicSettings},
     schema_codecs::Part,
-    support::{text_file, units::format_size},
 };
 use imprint_raft::causes::with_causes;
 use indicatif::ProgressBar;

@@ -30,7 +30,7 @@ impl Progress {
         });
         bar.set_message(format!(
             "{:.MESSAGE_CHARS$}",
-            imprint_node_state::support::escape::line(message)
+            imprint_node_base::support::escape::line(message)
         ));
     }
 

@@ -2,10 +2,8 @@
 
 use super::{args::Cli, explain::stopped_steps};
 use clap::{Arg, Command, CommandFactory};
-use imprint_node_state::{
-    controller::settings::{self, ROWS},
-    support::findings::Code,
-};
+use imprint_node_core::mirrors::findings::Code;
+use imprint_node_state::controller::settings::{self, ROWS};
 
 /// Each command that is on the page so far, with the rows of its table.
 type Described = Vec<(String, Vec<String>)>;

@@ -6,7 +6,7 @@ use super::moves::{self, LongArgs, Waiter};
 use super::output::{self, table, yes_no};
 use clap::Subcommand;
 use imprint_client::v1;
-use imprint_node_state::support::suggest::quote;
+use imprint_node_base::support::suggest::quote;
 use serde_json::json;
 
 #[derive(Debug, Subcommand)]

@@ -12,7 +12,7 @@ use clap::Args;
 use flate2::{Compression, write::GzEncoder};
 use futures_util::future::join_all;
 use imprint_client::{Client, ClientError, v1};
-use imprint_node_state::support::private_file;
+use imprint_node_base::support::private_file;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io;

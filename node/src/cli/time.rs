@@ -4,7 +4,7 @@
 
 use super::units;
 use imprint_client::{Ambient, Position, SystemAmbient};
-use imprint_node_state::support::units::parse_duration;
+use imprint_node_base::support::units::parse_duration;
 use jiff::{Timestamp, civil::Time, fmt::temporal::Pieces, tz::Offset};
 use std::time::Duration;
 

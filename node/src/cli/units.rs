@@ -1,7 +1,7 @@
 //! How values are written on the command line: durations, sizes, pairs, delimiters.
 
 use imprint_client::ReadFrom;
-use imprint_node_state::support::units::{parse_duration_in, parse_size};
+use imprint_node_base::support::units::{parse_duration_in, parse_size};
 use imprint_proto::limits::MAX_PARTITIONS_PER_TOPIC;
 use std::ops::{Range, RangeInclusive};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What a node knows, below request handling: the cluster's metadata, the replicated state machines, policies and settings.
+//! What a node knows, below request handling: the cluster's metadata, the replicated state machines and policies.
 
 #![allow(
     rustdoc::private_intra_doc_links,
@@ -18,25 +18,13 @@ pub mod schema_codecs;
 pub mod schemas;
 pub mod transactions;
 
-// The cluster: its metadata, replicas, connections and outside services.
+// The cluster: its metadata, replicas, formation and bucket.
 pub mod backend;
 pub mod controller;
 pub mod formation;
 pub mod forward;
-pub mod metrics;
-pub mod oidc;
 pub mod tiering;
-pub mod tls;
 
-// Settings, identities, limits and errors.
-pub mod access;
-pub mod config;
-pub mod failure;
-pub mod file_limit;
-pub mod logging;
-pub mod object_stores;
-pub mod permits;
-pub mod request;
-pub mod support;
-pub mod turns;
-pub mod version;
+use imprint_node_base::{
+    access, config, failure, metrics, object_stores, request, support, turns, version,
+};

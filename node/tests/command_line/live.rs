@@ -17,8 +17,8 @@ mod suggestions;
 mod support_bundle;
 
 use super::*;
+use imprint_node_base::config::{NodeConfig, Settings};
 use imprint_node_server::dev::{self, DevCluster};
-use imprint_node_state::config::{NodeConfig, Settings};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ impl Live {
             settings: Settings::from_pairs(settings).unwrap(),
             ..config
         });
-        imprint_node_state::file_limit::raise();
+        imprint_node_base::file_limit::raise();
         // Nodes wait for each other without a limit.
         let start = DevCluster::start(configs.collect());
         let start = async { tokio::time::timeout(Duration::from_secs(120), start).await };

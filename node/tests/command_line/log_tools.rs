@@ -1,6 +1,6 @@
 //! `imprint log` on the directory of a node that was killed: output and exit status.
 
-use imprint_node_state::version::LATEST;
+use imprint_node_base::version::LATEST;
 use imprint_raft::datadir::version_mark::{self, Mark};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};

@@ -2,8 +2,8 @@
 
 use super::*;
 use imprint_corpus::eventually;
+use imprint_node_base::config::ServeArgs;
 use imprint_node_server::dev;
-use imprint_node_state::config::ServeArgs;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
 use std::net::TcpStream;

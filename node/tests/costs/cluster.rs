@@ -3,15 +3,15 @@
 use crate::meter::{Meter, Metered, MeteredBucket};
 pub use crate::simulated::until;
 use crate::simulated::{Outside, with_paused_time};
-use imprint_node_core::core::calls::Unary;
+use imprint_node_base::request::CallContext;
+use imprint_node_base::{
+    config::{HostPort, NodeConfig, Settings},
+    failure::Failure,
+};
+use imprint_node_core::calls::Unary;
 use imprint_node_server::{
     dev::DevCluster,
     node::{Node, RunningNode, Seams},
-};
-use imprint_node_state::request::CallContext;
-use imprint_node_state::{
-    config::{HostPort, NodeConfig, Settings},
-    failure::Failure,
 };
 use imprint_proto::{ids::NodeId, v1};
 use imprint_raft::{

@@ -285,7 +285,7 @@ async fn reads_are_bounded_and_say_which_offsets_they_cover() {
 
 #[test]
 fn latencies_are_counted_up_to_and_including_each_bound() {
-    let metrics = imprint_node_state::metrics::Metrics::new("0");
+    let metrics = imprint_node_base::metrics::Metrics::new("0");
     for micros in [0, 100, 101, 200, 401, 60_000_000] {
         metrics.synced(Duration::from_micros(micros));
     }

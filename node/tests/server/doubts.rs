@@ -2,11 +2,11 @@
 
 use imprint_client::{Client, ClientOptions, NewTopic, v1};
 use imprint_corpus::eventually;
+use imprint_node_base::config::NodeConfig;
 use imprint_node_server::{
     dev::{configs, ports},
     node::{Node, RunningNode},
 };
-use imprint_node_state::config::NodeConfig;
 use imprint_raft::seams::SystemClock;
 use std::{process::Command, sync::Arc, time::Duration};
 

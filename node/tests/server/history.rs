@@ -13,8 +13,8 @@ use super::kafka::{Wire, fetch_request, records_in, topic_name};
 use super::transactions::{commit, read, start, store, write};
 use imprint_client::*;
 use imprint_corpus::eventually;
+use imprint_node_base::config::{NodeConfig, Settings};
 use imprint_node_server::{dev, node::RunningNode};
-use imprint_node_state::config::{NodeConfig, Settings};
 use imprint_proto::batch::{StampedBatch, batches_in};
 use imprint_raft::journal::Journal;
 use kafka_protocol::messages::{

@@ -49,17 +49,17 @@ fn head(branch: &str) -> &str {
 /// A directory whose modules are compared.
 struct Scope<'a> {
     dir: &'a Path,
-    /// The top-level module that the directory holds; `None` for a crate's root.
-    module: Option<&'a str>,
+    /// Whether the root is a part too. Otherwise a name that no module has comes from another crate.
+    has_root: bool,
     /// The files whose imports don't count.
     exempt: &'a [&'a str],
 }
 
-/// The name of a `mod.rs` among the modules of its directory.
-const ROOT: &str = "mod";
+/// The name of a crate's root among its modules.
+const ROOT: &str = "lib";
 
 fn is_test_code(name: &str) -> bool {
-    name.ends_with("tests") || name == "fake"
+    name.ends_with("tests") || name == "fake" || name == "samples"
 }
 
 /// The names at the scope's root that a module and its submodules use.
@@ -72,20 +72,16 @@ fn used_by(scope: &Scope<'_>, path: &Path, depth: usize, used: &mut BTreeSet<Str
         return entries
             .for_each(|entry| used_by(scope, &entry.expect("listed").path(), depth + 1, used));
     }
-    let up_to_root = "super::".repeat(depth - usize::from(name == "mod"));
+    let up_to_root = "super::".repeat(depth - usize::from(name == "mod" || name == ROOT));
     for code in &statements(path) {
         if up_to_root.is_empty() {
             let paths = code.split("::").zip(code.split("::").skip(1));
+            let paths = paths.filter(|_| !code.contains("use imprint_"));
             used.extend(paths.filter_map(|(before, _)| Some(words(before).last()?.to_owned())));
             continue;
         }
         let code = code.replace("pub(in crate::", "");
         let mut found = Vec::from_iter(code.split("crate::").skip(1).flat_map(branches));
-        if let Some(module) = scope.module {
-            let inside = found.into_iter().filter(|branch| head(branch) == module);
-            let trees = inside.map(|branch| branch[module.len()..].strip_prefix("::"));
-            found = Vec::from_iter(trees.flat_map(|tree| branches(tree.unwrap_or("self"))));
-        }
         found.extend(code.split(&up_to_root).skip(1).flat_map(branches));
         used.extend(found.into_iter().map(|branch| head(branch).to_owned()));
     }
@@ -94,7 +90,7 @@ fn used_by(scope: &Scope<'_>, path: &Path, depth: usize, used: &mut BTreeSet<Str
 fn crate_dependencies(src: &Path) -> Edges {
     dependencies(&Scope {
         dir: src,
-        module: None,
+        has_root: false,
         exempt: &[],
     })
 }
@@ -106,10 +102,11 @@ fn dependencies(scope: &Scope<'_>) -> Edges {
         let name = path.file_stem().expect("a name").to_string_lossy().into();
         used_by(scope, &path, 1, modules.entry(name).or_default());
     }
-    let root = statements(&scope.dir.join(scope.module.map_or("lib.rs", |_| "mod.rs")));
+    let root = statements(&scope.dir.join("lib.rs"));
     let exports = || {
         root.iter()
             .filter_map(|code| Some(code.split_once("use ")?.1))
+            .filter(|path| !path.starts_with("imprint_"))
     };
     // A name that the root re-exports belongs to the last module named before it.
     let module_of = |name: &str| {
@@ -123,8 +120,7 @@ fn dependencies(scope: &Scope<'_>) -> Edges {
             .last()
             .map(str::to_owned)
     };
-    // Any other name is defined in a module's root. In a crate's root, it comes from another crate.
-    let owner = |name: &str| module_of(name).or(scope.module.map(|_| ROOT.to_owned()));
+    let owner = |name: &str| module_of(name).or(scope.has_root.then(|| ROOT.to_owned()));
     let edges = modules.iter().flat_map(|(from, used)| {
         used.iter()
             .filter_map(|name| Some((from.clone(), owner(name)?)))
@@ -152,8 +148,8 @@ fn no_product_crate_has_a_cycle_between_top_level_modules() {
         "raft",
         "client",
         "node",
+        "node/base",
         "node/state",
-        "node/core",
         "node/server",
         "node/mirror",
         "node/schemas",
@@ -185,9 +181,9 @@ fn a_cycle_is_found_through_use_trees_relative_paths_and_re_exports() {
     );
 }
 
-/// The rows of the diagram in the header of `core/mod.rs`, from the top. A row's label ends before its tenth column.
+/// The rows of the diagram in the header of `core/src/lib.rs`, from the top. A row's label ends before its tenth column.
 fn rows_of_core(dir: &Path) -> Vec<Vec<String>> {
-    let text = fs::read_to_string(dir.join("mod.rs")).expect("a source file");
+    let text = fs::read_to_string(dir.join("lib.rs")).expect("a source file");
     let lines = text.lines().map_while(|line| line.strip_prefix("//!"));
     let diagram = lines.skip_while(|line| *line != " ```text").skip(1);
     let rows = diagram.take_while(|line| *line != " ```");
@@ -208,10 +204,10 @@ fn against_the_order(edges: &Edges, rows: &[Vec<String>]) -> Vec<String> {
 
 #[test]
 fn each_part_of_core_imports_only_the_rows_below_it() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("core/src/core");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("core/src");
     let edges = dependencies(&Scope {
         dir: &dir,
-        module: Some("core"),
+        has_root: true,
         // The table of internal topics names each one's driver, and gives it the `Core`.
         exempt: &["replicated/table.rs"],
     });
@@ -222,12 +218,12 @@ fn each_part_of_core_imports_only_the_rows_below_it() {
     assert_eq!(
         listed,
         Vec::from_iter(parts),
-        "the header of core/mod.rs must list each part once"
+        "the header of core/src/lib.rs must list each part once"
     );
     let found = against_the_order(&edges, &rows);
     assert!(
         found.is_empty(),
-        "the imports {found:?} go against the header of core/mod.rs: move what the parts share below both"
+        "the imports {found:?} go against the header of core/src/lib.rs: move what the parts share below both"
     );
 }
 
@@ -236,28 +232,28 @@ fn an_import_against_the_order_is_found_without_a_cycle() {
     let dir = tempfile::tempdir().expect("dir");
     fs::create_dir(dir.path().join("c")).expect("made");
     for (file, code) in [
-        ("mod.rs", "pub use b::B; pub struct Core(a::A);"),
-        ("a.rs", "use crate::{b::Other, core::{c::C}};"),
-        ("b.rs", "pub(in crate::core) struct B;"),
-        ("c/mod.rs", "use crate::{x, core::{B, d}};"),
-        ("c/exempt.rs", "use crate::core::a::A;"),
+        ("lib.rs", "pub use b::B; pub struct Core(a::A);"),
+        ("a.rs", "use crate::{c::{C}};"),
+        ("b.rs", "pub(in crate::a) struct B;"),
+        ("c/mod.rs", "use crate::{B, d}; use imprint_proto::a;"),
+        ("c/exempt.rs", "use crate::a::A;"),
         ("c/inner.rs", "use super::{a, C}; use super::super::e::E;"),
         ("d.rs", "use super::Core;"),
         ("e.rs", "use super::*;"),
-        ("f.rs", "use crate::core;"),
+        ("f.rs", "use crate::Core;"),
     ] {
         fs::write(dir.path().join(file), code).expect("written");
     }
     let edges = dependencies(&Scope {
         dir: dir.path(),
-        module: Some("core"),
+        has_root: true,
         exempt: &["c/exempt.rs"],
     });
-    let rows = ["a", "mod", "b", "c d", "e f"].map(|row| words(row).map(str::to_owned).collect());
+    let rows = ["a", "lib", "b", "c d", "e f"].map(|row| words(row).map(str::to_owned).collect());
     let found = against_the_order(&edges, &rows);
     assert_eq!(
         found,
-        ["c → b", "c → d", "d → mod", "e → mod", "f → mod", "mod → a"]
+        ["c → b", "c → d", "d → lib", "e → lib", "f → lib", "lib → a"]
     );
 }
 
@@ -318,18 +314,18 @@ fn assert_extended_only_in(src: &str, name: &str, allowed: &[&str]) {
 #[test]
 fn only_the_listed_files_extend_core() {
     let allowed = [
-        "core/calls.rs",
-        "core/dispatch.rs",
-        "core/front/activity.rs",
-        "core/front/describe_node.rs",
-        "core/front/keys.rs",
-        "core/front/mod.rs",
-        "core/front/moved_keys.rs",
-        "core/front/partitions.rs",
-        "core/front/rights.rs",
-        "core/front/streams.rs",
-        "core/front/topics.rs",
-        "core/mod.rs",
+        "calls.rs",
+        "dispatch.rs",
+        "front/activity.rs",
+        "front/describe_node.rs",
+        "front/keys.rs",
+        "front/mod.rs",
+        "front/moved_keys.rs",
+        "front/partitions.rs",
+        "front/rights.rs",
+        "front/streams.rs",
+        "front/topics.rs",
+        "lib.rs",
     ];
     assert_extended_only_in("core/src", "Core", &allowed);
 }

@@ -2,9 +2,9 @@
 
 use async_trait::async_trait;
 use imprint_corpus::eventually;
+use imprint_node_base::config::{HostPort, NodeConfig};
 use imprint_node_server::dev::{Ports, configs, ports};
 use imprint_node_server::node::{Node, RunningNode, Seams};
-use imprint_node_state::config::{HostPort, NodeConfig};
 use imprint_proto::ids::NodeId;
 use imprint_raft::seams::{BoxStream, Listener, Net, SystemClock, TcpNet};
 use parking_lot::Mutex;

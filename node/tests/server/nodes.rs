@@ -1,12 +1,12 @@
 //! Starts the nodes of the other tests, and checks that an ended node leaves nothing in their process.
 
+use imprint_node_base::{
+    config::{NodeConfig, Settings},
+    file_limit,
+};
 use imprint_node_server::{
     dev::{DevCluster, Ports},
     node::{Node, RunningNode, Seams, open_sled},
-};
-use imprint_node_state::{
-    config::{NodeConfig, Settings},
-    file_limit,
 };
 use imprint_raft::{
     disk::{Io, RealDisk, RealOffload},

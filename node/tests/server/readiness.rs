@@ -2,8 +2,8 @@
 
 use super::nodes::{hold, start};
 use imprint_corpus::eventually;
+use imprint_node_base::{config::NodeConfig, request::CallContext};
 use imprint_node_server::dev::{DevCluster, configs, ports};
-use imprint_node_state::{config::NodeConfig, request::CallContext};
 use imprint_proto::v1;
 use serde_json::Value;
 use std::{

@@ -1,8 +1,8 @@
 //! The whole contract, and its streams, against real nodes.
 
 use bytes::Bytes;
+use imprint_node_base::config::NodeConfig;
 use imprint_node_server::dev::{DevCluster, Ports, configs, ports};
-use imprint_node_state::config::NodeConfig;
 use imprint_proto::{
     batch::{BatchBuilder, Message, StampedBatch, split_batches},
     ids::NodeId,

@@ -5,11 +5,11 @@ use imprint_client::{
     Position, SendOptions, v1,
 };
 use imprint_corpus::eventually;
+use imprint_node_base::config::NodeConfig;
 use imprint_node_server::{
     dev::{configs, ports},
     node::{Node, RunningNode},
 };
-use imprint_node_state::config::NodeConfig;
 use imprint_proto::batch::ProducerStamp;
 use imprint_raft::seams::{Clock, SystemClock};
 use std::{
@@ -59,7 +59,7 @@ struct Nodes {
 
 impl Nodes {
     async fn start(skews_in_days: &[i64]) -> Self {
-        Self::start_at_version(skews_in_days, imprint_node_state::version::LATEST).await
+        Self::start_at_version(skews_in_days, imprint_node_base::version::LATEST).await
     }
 
     async fn start_at_version(skews_in_days: &[i64], version: u32) -> Self {
@@ -106,7 +106,7 @@ impl Nodes {
             .create_topic(topic)
             .await
             .expect("created");
-        let context = imprint_node_state::request::CallContext::node(Duration::from_secs(30));
+        let context = imprint_node_base::request::CallContext::node(Duration::from_secs(30));
         let producer = nodes.running[&0]
             .core()
             .call(v1::InitProducerRequest::default(), &context)

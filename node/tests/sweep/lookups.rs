@@ -1,10 +1,10 @@
 //! Every kind of lookup in one partition, and the decisions of retention.
 
 use crate::node::Single;
+use imprint_node_base::turns::Turns;
 use imprint_node_state::{
     backend::Replica,
     retention::{Now, Retention, RetentionState, mirrored::SourceRules},
-    turns::Turns,
 };
 use imprint_proto::{batch::StampedBatch, ids::GroupId, kafka::max_timestamp};
 use imprint_raft::consensus::Group;

@@ -2,13 +2,13 @@
 
 use crate::simulated::{Outside, until};
 use bytes::Bytes;
-use imprint_node_core::core::calls::Unary;
+use imprint_node_base::config::{HostPort, NodeConfig, Settings};
+use imprint_node_base::request::CallContext;
+use imprint_node_core::calls::Unary;
 use imprint_node_server::{
     dev::DevCluster,
     node::{Node, RunningNode, Seams},
 };
-use imprint_node_state::config::{HostPort, NodeConfig, Settings};
-use imprint_node_state::request::CallContext;
 use imprint_proto::{
     batch::{BatchBuilder, HeaderValue, Message, ProducerStamp, UserHeader},
     ids::NodeId,

@@ -366,7 +366,7 @@ async fn a_group_of_the_consumer_protocol_keeps_its_offsets_and_its_members_are_
     const NAME: &str = "reconciling";
     let (shell, cluster) = (Shell::new(), Cluster::start_kafka(&[]).await);
     cluster
-        .wait_version(imprint_node_state::version::LATEST)
+        .wait_version(imprint_node_base::version::LATEST)
         .await;
     consumer_protocol::write(&cluster).await;
     shell.produce(&cluster, NAME, "read\nunread\n");

@@ -10,7 +10,7 @@ use super::Shell;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_queue_delivers_what_was_unfinished_and_writes_its_dead_letters() {
     let (shell, old) = (Shell::new(), Cluster::start().await);
-    old.wait_version(imprint_node_state::version::LATEST).await;
+    old.wait_version(imprint_node_base::version::LATEST).await;
     queues::write(&old).await;
     assert_eq!(Member::new(&old, NAME, "holder").receive(1).await, [(1, 2)]);
     shell.run(&old, "backup store");

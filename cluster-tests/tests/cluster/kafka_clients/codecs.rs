@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::kafka_batches::{CODECS, fetch};
-use imprint_node_state::version::LATEST;
+use imprint_node_base::version::LATEST;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};

@@ -9,7 +9,7 @@ use imprint_cluster_tests::apache_kafka::ApacheKafka;
 use imprint_cluster_tests::cluster::Cluster;
 use imprint_cluster_tests::kafka_batches::{CODECS, encode, produce, record};
 use imprint_corpus::eventually;
-use imprint_node_state::version::LATEST;
+use imprint_node_base::version::LATEST;
 use kafka_protocol::records::{Compression, Record};
 
 use super::support::{java, kcat, read_natively, run};

@@ -16,7 +16,7 @@ async fn cluster() -> Cluster {
     let cluster =
         Cluster::start_kafka(&[("IMPRINT_KAFKA_CONSUMER_HEARTBEAT_INTERVAL", "200ms")]).await;
     cluster
-        .wait_version(imprint_node_state::version::LATEST)
+        .wait_version(imprint_node_base::version::LATEST)
         .await;
     create_partitioned(&cluster, "t").await;
     cluster

@@ -172,7 +172,7 @@ async fn consume_across(kills: usize) {
     ])
     .await;
     cluster
-        .wait_version(imprint_node_state::version::LATEST)
+        .wait_version(imprint_node_base::version::LATEST)
         .await;
     let client = cluster.client();
     let topic = NewTopic {

@@ -71,7 +71,7 @@ async fn wait_progress(events: &Path, sent: &AtomicU64) {
 async fn work_across(kills: usize) {
     let mut cluster = Cluster::start_kafka(&[("IMPRINT_BALANCE_LEADERS", "false")]).await;
     cluster
-        .wait_version(imprint_node_state::version::LATEST)
+        .wait_version(imprint_node_base::version::LATEST)
         .await;
     cluster.create_topic("t", &[]).await;
     let options = ProducerOptions {

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use imprint_cluster_tests::cluster::Cluster;
-use imprint_node_state::version::LATEST;
+use imprint_node_base::version::LATEST;
 
 use super::support::{java_with, kcat, run};
 

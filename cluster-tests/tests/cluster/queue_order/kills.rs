@@ -88,7 +88,7 @@ async fn wait_accepted(member: &Member, count: u64) -> v1::QueuePartition {
 async fn run(program: &Program, scale: Scale, order: &str) -> Vec<String> {
     let mut cluster = Cluster::start_kafka(&[("IMPRINT_BALANCE_LEADERS", "false")]).await;
     cluster
-        .wait_version(imprint_node_state::version::LATEST)
+        .wait_version(imprint_node_base::version::LATEST)
         .await;
     cluster.create_topic(NAME, &[]).await;
     let flags = "--from start --lock-time 2s --backoff 10ms --max-deliveries 25";

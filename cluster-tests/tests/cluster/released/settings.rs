@@ -3,7 +3,7 @@
 use imprint_cluster_tests::cluster::{Cluster, binary, tls::TlsUse};
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::Load;
-use imprint_node_state::version::LATEST;
+use imprint_node_base::version::LATEST;
 
 use super::{LAST, binary_in};
 use crate::access::REQUIRED;

@@ -27,7 +27,7 @@ async fn an_old_link_gets_the_default_or_is_named_and_a_choice_stays() {
         standby.set(&[QUICK]);
         standby.start_all().await;
         standby
-            .wait_version(imprint_node_state::version::LATEST)
+            .wait_version(imprint_node_base::version::LATEST)
             .await;
         standby
     };

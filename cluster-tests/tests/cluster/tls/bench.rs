@@ -29,7 +29,7 @@ async fn long_bench_tls_and_rights_against_plaintext() {
     let plain = Cluster::start_direct().await;
     let secure = Cluster::start_tls(&[("IMPRINT_AUTH_REQUIRED", "true")]).await;
     secure
-        .wait_version(imprint_node_state::version::LATEST)
+        .wait_version(imprint_node_base::version::LATEST)
         .await;
     // An ordinary user, so that rights are looked up.
     let password = secure.dir().join("password");

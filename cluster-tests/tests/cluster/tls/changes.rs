@@ -223,7 +223,7 @@ async fn a_node_joins_with_a_certificate_issued_later() {
     cluster.set(&[("IMPRINT_AUTH_REQUIRED", "true")]);
     cluster.start_all().await;
     cluster
-        .wait_version(imprint_node_state::version::LATEST)
+        .wait_version(imprint_node_base::version::LATEST)
         .await;
     cluster.issue(&["--node=4"]);
     cluster.add_node(4, 1);

@@ -300,7 +300,7 @@ fn peer(net: Presenting, node_id: NodeId) -> Arc<PeerTable> {
         storage_id: [1; 16],
         incarnation: 1,
         earliest_version: 1,
-        latest_version: imprint_node_state::version::LATEST,
+        latest_version: imprint_node_base::version::LATEST,
         peer_address: String::new(),
         client_address: String::new(),
         seeds_hash: 0,

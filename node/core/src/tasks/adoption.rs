@@ -2,7 +2,7 @@
 //! adopts the closed segments as history.
 
 use super::patrol::{DutyError, Visit};
-use crate::{
+use imprint_node_state::{
     backend::{IsWanted, ReadError, Replica},
     controller::settings::{IDLE_SEGMENT_SPAN_US, TopicSettings},
     retention::expiry,

@@ -3,15 +3,12 @@
 //! After a start, the controller's state on a node can be of any age. So the node saves the cluster's settings before it puts them in
 //! force, and goes by that file until its state is newer. If the controller itself has lost a change, the node gives it back.
 
-use crate::{
-    config::keys,
-    controller::cluster_settings::{ClusterSettings, RestoreSettings},
-    core::{Core, LocalNode},
-    request::CallContext,
-    tls::FileSetting,
-    version::CLUSTER_SETTINGS,
-};
+use crate::{Core, LocalNode};
 use futures_util::future::BoxFuture;
+use imprint_node_base::{
+    config::keys, request::CallContext, tls::FileSetting, version::CLUSTER_SETTINGS,
+};
+use imprint_node_state::controller::cluster_settings::{ClusterSettings, RestoreSettings};
 use imprint_proto::envelope;
 use imprint_raft::{
     datadir::SETTINGS,

@@ -7,14 +7,14 @@ use super::{
     adoption::{Adoption, Roll},
     patrol::{Duty, DutyError, VISIT_EVERY, Visit, patrol_until_stopped},
 };
-use crate::{
+use crate::{Core, duties::Work};
+use async_trait::async_trait;
+use imprint_node_base::config::keys;
+use imprint_node_state::{
     compaction::why_paused,
-    config::keys,
     controller::settings::{COMPRESS_HISTORY, Settings, TopicSettings},
-    core::{Core, duties::Work},
     tiering::wants_uploads,
 };
-use async_trait::async_trait;
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,

@@ -7,15 +7,17 @@
 //! A disk that blocks all threads blocks this task too. That is harmless: nothing is written, and heartbeats stop. The
 //! timeout after which the process exits has its own thread, in `serve`.
 
-use crate::{
-    backend::Replica,
+use crate::{CONTROLLER, Core};
+use imprint_node_base::{
     config::{format_duration, format_size},
-    core::{CONTROLLER, Core},
+    support::fan_out::join_all,
+};
+use imprint_node_state::{
+    backend::Replica,
     disk_space::{
         Floors, RoomBoard, Verdict,
         shortage::{Shortage, remove_probe},
     },
-    support::fan_out::join_all,
 };
 use imprint_proto::ids::NodeId;
 use imprint_raft::disk::{Io, OpenMode, SpaceLevel, offloaded};

@@ -1,6 +1,6 @@
 //! Deletes what promoted mirrors keep beyond their limits, when that would otherwise stop writes.
 //!
-//! Such a topic spares what its source would keep ([`crate::retention::mirrored`]). A partition's leader gives that up only if
+//! Such a topic spares what its source would keep ([`imprint_node_state::retention::mirrored`]). A partition's leader gives that up only if
 //!
 //! * a disk that holds one of its replicas is why some partition's writes are refused;
 //! * the records exceed the topic's own limits, and deleting them frees a file on that disk;
@@ -10,15 +10,13 @@
 //! Health says what keeps the rest.
 
 use super::retention::settings_of;
-use crate::{
+use crate::{Confirmed, Core, Found, all_partitions, readers::Positions};
+use futures_util::{StreamExt, stream};
+use imprint_node_base::{config::keys, metrics::TrimCause, request::CallContext};
+use imprint_node_state::{
     backend::{Replica, SegmentSummary},
-    config::keys,
-    core::{Confirmed, Core, Found, all_partitions, readers::Positions},
-    metrics::TrimCause,
-    request::CallContext,
     retention::{Retention, format, mirrored::SourceRules},
 };
-use futures_util::{StreamExt, stream};
 use imprint_proto::ids::NodeId;
 use imprint_raft::planted::Bug;
 use std::{

@@ -1,6 +1,6 @@
 //! Saves the time by which data expires, so that the next start can see a jump of the clock.
 
-use crate::core::Core;
+use crate::Core;
 use imprint_raft::{
     datadir::expiry_time,
     disk::{Io, offloaded},

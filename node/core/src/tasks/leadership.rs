@@ -1,12 +1,8 @@
-//! The loops behind [`crate::core::operations`]: sampling, rack registration, drain, and leader balance.
+//! The loops behind [`crate::operations`]: sampling, rack registration, drain, and leader balance.
 
-use crate::{
-    config::keys,
-    controller::maintenance::SetRack,
-    core::{CONTROLLER, Core, operations::tracker::SAMPLE_EVERY},
-    request::CallContext,
-    version::PLACEMENT,
-};
+use crate::{CONTROLLER, Core, operations::tracker::SAMPLE_EVERY};
+use imprint_node_base::{config::keys, request::CallContext, version::PLACEMENT};
+use imprint_node_state::controller::maintenance::SetRack;
 use imprint_raft::timers;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep};

@@ -4,18 +4,20 @@
 //! controller's leader also starts the moves that need no request, and removes members that have been emptied. Nothing
 //! that matters is remembered between rounds, so a new leader simply continues.
 
-use crate::{
+use crate::{CONTROLLER, Core};
+use imprint_node_base::{
+    failure::Failure,
+    request::CallContext,
+    support::{btree, fan_out::join_all},
+    version::MEMBERSHIP,
+};
+use imprint_node_state::{
     controller::{
         ControllerState, PartitionRecord,
         members::FinishRemoval,
         moves::{FinishMoves, StartMoves, replicas_on},
     },
-    core::{CONTROLLER, Core},
-    failure::Failure,
     formation::Formation,
-    request::CallContext,
-    support::{btree, fan_out::join_all},
-    version::MEMBERSHIP,
 };
 use imprint_proto::{
     ids::{GroupId, NodeId},

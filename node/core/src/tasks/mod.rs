@@ -1,6 +1,6 @@
 //! Work that no client requests: the background loops, and the collection of gauges.
 //!
-//! Tasks use [`crate::core`]; the core never uses a task. They leave this crate boxed, since the crate that polls a future compiles it.
+//! Tasks use [`crate`]; the core never uses a task. They leave this crate boxed, since the crate that polls a future compiles it.
 
 mod adoption;
 pub mod cluster_settings;
@@ -19,13 +19,11 @@ pub mod retention;
 pub mod tiering;
 pub mod version;
 
-use crate::{
-    config::NodeConfig,
-    core::{Core, replicated::INTERNAL_TOPICS, stalls},
-    formation::Formation,
-};
+use crate::{Core, replicated::INTERNAL_TOPICS, stalls};
 use disk_monitor::Monitor;
 use futures_util::future::{BoxFuture, join_all};
+use imprint_node_base::config::NodeConfig;
+use imprint_node_state::formation::Formation;
 use imprint_raft::consensus::Groups;
 use std::sync::Arc;
 

@@ -1,17 +1,17 @@
 //! Carries out one duty on each local replica of the topics that it covers, a few at a time.
 
 use crate::{
-    backend::{ProposeError, ReadError, Replica},
-    compaction::PassError,
-    controller::{ControllerState, TopicRecord, settings::Settings},
-    core::{
-        Confirmed, Core, Found,
-        duties::{Deletion, Work},
-    },
-    tiering::may_have_objects,
+    Confirmed, Core, Found,
+    duties::{Deletion, Work},
 };
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream::FuturesUnordered};
+use imprint_node_state::{
+    backend::{ProposeError, ReadError, Replica},
+    compaction::PassError,
+    controller::{ControllerState, TopicRecord, settings::Settings},
+    tiering::may_have_objects,
+};
 use imprint_proto::{ids::GroupId, pacing::Backoff};
 use imprint_raft::consensus::history::{StepError, TierError};
 use imprint_raft::{disk::MAX_HANGING_REPLICAS, timers};

@@ -1,6 +1,6 @@
 //! Lists the entries of the quarantine that never expire, for health, and removes the others when they have.
 
-use crate::core::Core;
+use crate::Core;
 use imprint_raft::{
     datadir::quarantine::{self, KEEP_DAYS},
     disk::{Io, offloaded},

@@ -13,13 +13,15 @@
 mod opens;
 mod removals;
 
-use crate::{
-    backend::{LogState, OpenReplica, ReplicaError, Replicas},
-    controller::{ControllerState, PartitionRecord, TopicRecord},
-    core::{CONTROLLER, Core, replicated::InternalTopic},
+use crate::{CONTROLLER, Core, replicated::InternalTopic};
+use imprint_node_base::{
     request::CallContext,
     support::btree,
     version::{MEMBERSHIP, REPLICATION_COMPRESSION, feature},
+};
+use imprint_node_state::{
+    backend::{LogState, OpenReplica, ReplicaError, Replicas},
+    controller::{ControllerState, PartitionRecord, TopicRecord},
 };
 use imprint_proto::ids::{GroupId, NodeId, ReplicaId};
 use imprint_proto::pacing::Backoff;
@@ -342,7 +344,8 @@ fn machine_of(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{controller::Command, samples::with_topic};
+    use crate::samples::with_topic;
+    use imprint_node_state::controller::Command;
 
     fn plan_with(state: &ControllerState, open: &[GroupId], stored: &[GroupId]) -> Plan {
         let present = Present {

@@ -1,20 +1,18 @@
-//! The retention loop: applies [`crate::retention`] to every partition that this node leads.
+//! The retention loop: applies [`imprint_node_state::retention`] to every partition that this node leads.
 //!
 //! A pass first decides for all partitions by this node's own settings. If it has something to trim, it has the controller confirm
 //! them.
 
 use super::excess;
-use crate::{
-    backend::{ProposeError, Replica},
-    config::keys,
-    controller::ControllerState,
-    core::{Confirmed, Core, Found, all_partitions, duties::Deletion},
-    disk_space::Verdict,
-    metrics::TrimCause,
-    retention::{Decision, Retention, Tail, expiry, mirrored::SourceRules},
-    version::SEGMENT_EXPIRY,
-};
+use crate::{Confirmed, Core, Found, all_partitions, duties::Deletion};
 use futures_util::{StreamExt, stream};
+use imprint_node_base::{config::keys, metrics::TrimCause, version::SEGMENT_EXPIRY};
+use imprint_node_state::{
+    backend::{ProposeError, Replica},
+    controller::ControllerState,
+    disk_space::Verdict,
+    retention::{Decision, Retention, Tail, expiry, mirrored::SourceRules},
+};
 use imprint_proto::{batch::HEADER_LEN, ids::GroupId};
 use imprint_raft::timers;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};

@@ -1,14 +1,11 @@
 //! Drives logical version upgrades: the controller's leader proposes and activates a version, and every node persists
 //! it.
 
-use crate::{
-    controller::{
-        Verdict,
-        version_step::{self, MemberVersions},
-    },
-    core::{CONTROLLER, Core},
-    request::CallContext,
-    version::FIRST,
+use crate::{CONTROLLER, Core};
+use imprint_node_base::{request::CallContext, version::FIRST};
+use imprint_node_state::controller::{
+    Verdict,
+    version_step::{self, MemberVersions},
 };
 use imprint_proto::ids::NodeId;
 use imprint_raft::timers;

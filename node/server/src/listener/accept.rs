@@ -6,13 +6,13 @@
 
 use crate::{
     access::{Principal, connections::Place},
-    core::LocalNode,
     metrics::Metrics,
     permits::Budget,
     request::{Caller, Identity},
     turns::{Pace, TURN_BYTES},
 };
 use futures_util::Stream;
+use imprint_node_core::LocalNode;
 use imprint_raft::seams::{BoxStream, Listener, Session};
 use std::{
     io,

@@ -9,7 +9,6 @@
 use super::{console, evict::Evicting};
 use crate::{
     access::{Principal, Resource, Right},
-    core::Core,
     failure::{Failure, Subreason},
     file_limit::HTTP_CONNECTIONS,
     metrics::CONTENT_TYPE,
@@ -25,6 +24,7 @@ use axum::{
     serve::IncomingStream,
 };
 use futures_util::{StreamExt, stream};
+use imprint_node_core::Core;
 use imprint_raft::seams::{BoxStream, Listener};
 use std::{future::Future, sync::Arc, time::Duration};
 

@@ -1,6 +1,6 @@
 //! The client-facing servers, one module per protocol. `accept` admits their connections.
 //!
-//! A listener decodes a request, describes its caller, calls [`crate::core::Core`] and encodes the result.
+//! A listener decodes a request, describes its caller, calls [`imprint_node_core::Core`] and encodes the result.
 
 mod accept;
 mod console;

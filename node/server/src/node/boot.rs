@@ -5,13 +5,12 @@ use super::{Addresses, NodeError, VERSION, replication::bootstrap_delay};
 use crate::{
     config::{HostPort, NodeConfig},
     controller::{Answer, Command, ControllerMachine, NodeRecord, Verdict},
-    core::{CONTROLLER, Core, forwarded},
     formation::{Formation, FormationRecord, Formed},
     forward::{ForwardReply, wire},
     listener::kafka::registered_name,
     request::CallContext,
-    tasks,
 };
+use imprint_node_core::{CONTROLLER, Core, forwarded, tasks};
 use imprint_proto::{envelope, ids::NodeId};
 use imprint_raft::causes::with_causes;
 use imprint_raft::consensus::{GroupSpec, Groups, OpenGroupError};

@@ -1,11 +1,9 @@
 //! Dispatches internal RPCs to Raft, formation or the handler of forwarded requests.
 
+use crate::formation::{Access, Formation};
 use crate::forward::{Forwarded, WireError};
-use crate::{
-    core::Core,
-    formation::{Access, Formation},
-};
 use bytes::Bytes;
+use imprint_node_core::Core;
 use imprint_raft::{
     consensus::RaftDispatcher,
     panics,

@@ -3,10 +3,10 @@
 use super::{Addresses, NodeError};
 use crate::{
     config::{HostPort, NodeConfig, Settings, keys},
-    core::Core,
     listener::{grpc, http, kafka},
     tls::{NodeTls, Port},
 };
+use imprint_node_core::Core;
 use imprint_raft::seams::{Listener, Net};
 use std::sync::Arc;
 use tokio::{

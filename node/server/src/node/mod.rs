@@ -21,20 +21,22 @@ mod storage;
 use crate::{
     cluster_time::{ClockCollector, ClusterClock},
     config::{HostPort, NodeConfig, Settings, keys},
-    core::{Core, CoreParts},
     disk_space::RoomBoard,
     formation::{Formation, FormationError, FormationParts},
     listener::{kafka, registry},
     metrics::{Metrics, RpcCollector},
+    tls::{NodeTls, Port},
+    version::{self, VersionBoard},
+};
+use futures_util::future::BoxFuture;
+use imprint_node_core::{
+    Core, CoreParts,
     tasks::{
         self,
         collect::{NodeCollector, TierCollector},
         disk_monitor::Monitor,
     },
-    tls::{NodeTls, Port},
-    version::{self, VersionBoard},
 };
-use futures_util::future::BoxFuture;
 use imprint_raft::{
     bucket::Bucket,
     consensus::{Groups, GroupsConfig, NewGroupsError, RaftDispatcher, ScrubConfig},
@@ -210,7 +212,7 @@ impl Node {
             node_id: config.node_id,
             limits: config.limits.clone(),
             segment_bytes: config.storage.segment_bytes,
-            founders: crate::core::founders(&config),
+            founders: imprint_node_core::founders(&config),
             replicas: Arc::new(replication::RaftReplicas {
                 groups: Arc::clone(&groups),
                 state: Arc::clone(&storage.state),
@@ -332,7 +334,7 @@ impl Node {
 
 /// Replaces the machine's clock with cluster time, and sets the budget of the tail caches.
 fn prepare_io(config: &NodeConfig, settings: &Settings, seams: &mut Seams) -> Arc<ClusterClock> {
-    let members = crate::core::founders(config);
+    let members = imprint_node_core::founders(config);
     let clock = Arc::new(ClusterClock::new(
         config.node_id,
         members,

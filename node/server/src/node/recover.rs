@@ -22,11 +22,11 @@ use crate::{
         Command, ControllerMachine, ControllerState, MoveVersion, TopicRecord, batch_of,
         members::RecoverFrom, mutation::Mutation,
     },
-    core::CONTROLLER,
     formation::{FormationRecord, FoundingMember, cluster_id},
     version::{FEATURES, LATEST, mark},
 };
 use bytes::Bytes;
+use imprint_node_core::CONTROLLER;
 use imprint_proto::{envelope, ids::GroupId};
 use imprint_raft::{
     causes::with_causes,

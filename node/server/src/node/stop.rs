@@ -10,7 +10,8 @@
 //! Each step has a timeout. Unfinished work is then aborted as in a crash, which is always safe.
 
 use super::RunningNode;
-use crate::{core::Core, support::fan_out::join_all};
+use crate::support::fan_out::join_all;
+use imprint_node_core::Core;
 use imprint_raft::rpc::PeerTable;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;

@@ -8,13 +8,13 @@
 use super::{OpenMeta, Seams};
 use crate::config::{HostPort, NodeConfig, StorageConfig};
 use crate::controller::cluster_settings::ClusterSettings;
-use crate::core::Core;
 use crate::disk_space::{Floors, FloorsError};
-use crate::tasks::{disk_monitor::keep_reserve, tiering::hold_if_restored};
 use crate::version::{
     EARLIEST, LATEST, MANIFEST_CHANGES, RECORD_TIME_INDEX, SHARED_SYNCS, WAL_COMPRESSION, feature,
     mark::{self, StartError},
 };
+use imprint_node_core::Core;
+use imprint_node_core::tasks::{disk_monitor::keep_reserve, tiering::hold_if_restored};
 use imprint_proto::ids::NodeId;
 use imprint_raft::{
     datadir::{
@@ -263,7 +263,7 @@ fn open(
         maybe_restored,
         restored_us,
         expiry_time_us: imprint_raft::datadir::expiry_time::load(disk, dir),
-        settings: crate::tasks::cluster_settings::load(disk, dir),
+        settings: imprint_node_core::tasks::cluster_settings::load(disk, dir),
         holds_tiering,
         mark: Mark::default(),
         floors,

@@ -14,9 +14,8 @@ use super::{
 };
 use crate::cli::{context::Context, exit::CliError, output};
 use imprint_client::v1;
-use imprint_node_state::{
-    access::bindings::Binding, controller::settings::spelled, support::suggest::suggest,
-};
+use imprint_node_base::{access::bindings::Binding, support::suggest::suggest};
+use imprint_node_state::controller::settings::spelled;
 use std::collections::BTreeSet;
 
 pub struct Archive(Store);

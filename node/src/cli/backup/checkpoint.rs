@@ -17,7 +17,7 @@ use crate::cli::{
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use imprint_client::{Client, v1};
-use imprint_node_state::support::btree;
+use imprint_node_base::support::btree;
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 

@@ -15,7 +15,7 @@ use super::{
 use crate::cli::exit::CliError;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use imprint_client::{Backups, v1};
-use imprint_node_state::failure::{Reason, Subreason};
+use imprint_node_base::failure::{Reason, Subreason};
 use imprint_proto::batch::StampedBatch;
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{Instant, sleep};

@@ -6,7 +6,7 @@
 use super::queue_features::QueueFeatures;
 use bytes::Bytes;
 use imprint_mirror::signed_offset;
-use imprint_node_state::version::{KEPT_JOBS, KEY_ORDER};
+use imprint_node_base::version::{KEPT_JOBS, KEY_ORDER};
 use imprint_proto::batch::{StampedBatch, split_batches};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};

@@ -8,7 +8,7 @@ use super::{
 use crate::cli::{exit::CliError, output};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use imprint_client::Client;
-use imprint_node_state::support::btree;
+use imprint_node_base::support::btree;
 use std::collections::BTreeSet;
 
 /// A topic that is being restored is in no new backup, so an old one may hold its only copy.

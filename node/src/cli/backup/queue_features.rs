@@ -4,10 +4,10 @@
 use super::format::{GroupOffset, Manifest};
 use crate::cli::{context::Context, exit::CliError};
 use base64::{Engine, engine::general_purpose::STANDARD};
+use imprint_node_base::version::{KEPT_JOBS, KEY_ORDER};
 use imprint_node_state::{
     controller::configs::{ChangeConfigs, SHARE_ORDER, is_key_order},
     queues::Queue,
-    version::{KEPT_JOBS, KEY_ORDER},
 };
 use imprint_proto::envelope;
 use std::collections::{BTreeMap, BTreeSet};

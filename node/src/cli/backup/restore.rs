@@ -22,7 +22,8 @@ use crate::cli::{
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::Args;
 use imprint_client::{Backups, v1};
-use imprint_node_state::{access::users::Users, failure::Reason, retention::format::size, tiering};
+use imprint_node_base::{access::users::Users, failure::Reason};
+use imprint_node_state::{retention::format::size, tiering};
 use imprint_proto::{envelope, limits::DEFAULT_MAX_BATCH_BYTES};
 use serde_json::Value;
 

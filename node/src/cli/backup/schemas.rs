@@ -3,7 +3,8 @@
 use super::{format::Manifest, restore::decode};
 use crate::cli::{exit::CliError, schema::import_entries};
 use imprint_client::{Client, ClientError, Code, v1};
-use imprint_node_state::{schemas::READONLY, support::btree};
+use imprint_node_base::support::btree;
+use imprint_node_state::schemas::READONLY;
 use imprint_proto::paging::fold_pages;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
@@ -141,7 +142,7 @@ impl Saved {
         let versions = self.0.entries.iter().flat_map(|entry| &entry.version);
         let ids = btree::set(
             versions
-                .filter(|one| imprint_node_state::access::rights::topic_of(&one.subject) == topic)
+                .filter(|one| imprint_node_base::access::rights::topic_of(&one.subject) == topic)
                 .map(|one| one.id),
         );
         for (id, saved) in schemas_in(&self.0)

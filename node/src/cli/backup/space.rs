@@ -5,9 +5,9 @@ use super::{
     restore::{is_tiered, tiering_warning},
 };
 use crate::cli::{context::Context, exit::CliError};
+use imprint_node_base::support::btree;
 use imprint_node_state::{
-    controller::settings::COMPRESS_HISTORY, retention::format::size, support::btree,
-    tiering::may_have_objects,
+    controller::settings::COMPRESS_HISTORY, retention::format::size, tiering::may_have_objects,
 };
 use imprint_proto::batch::StampedBatch;
 use imprint_raft::journal::history::Sample;

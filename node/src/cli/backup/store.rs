@@ -5,7 +5,7 @@ use crate::cli::{exit::CliError, output};
 use bytes::Bytes;
 use clap::Args;
 use futures_util::TryStreamExt;
-use imprint_node_state::object_stores::{
+use imprint_node_base::object_stores::{
     Access, FORMS, Location, Opened, Provider, Remote, SetupError,
 };
 use imprint_proto::batch::StampedBatch;
@@ -329,7 +329,7 @@ fn directory(path: &str, mode: Mode) -> Result<Opened, CliError> {
     let open = || -> io::Result<Opened> {
         if mode == Mode::Write {
             // A backup holds every message and the password verifiers, and `object_store` takes no file mode.
-            imprint_node_state::support::private_file::withhold(0o077);
+            imprint_node_base::support::private_file::withhold(0o077);
             create_durably(&std::path::absolute(path)?)?;
         }
         Opened::directory(path)

@@ -7,7 +7,7 @@ use crate::cli::output::{self, say, table};
 use crate::cli::units::key_value;
 use clap::Subcommand;
 use imprint_client::v1;
-use imprint_node_state::config::keys;
+use imprint_node_base::config::keys;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 

@@ -9,8 +9,8 @@ use futures_util::{
     stream::{self, FuturesUnordered},
 };
 use imprint_client::{Admin, ClientError, Code, v1};
-use imprint_node_core::core::replicated::InternalTopic;
-use imprint_node_state::support::escape;
+use imprint_node_base::support::escape;
+use imprint_node_core::replicated::InternalTopic;
 use serde_json::json;
 use std::collections::HashMap;
 use std::time::Duration;

@@ -5,7 +5,7 @@ use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, table, yes_no};
 use imprint_client::v1;
-use imprint_node_state::support::escape;
+use imprint_node_base::support::escape;
 use serde_json::{Value, json};
 use std::time::Duration;
 

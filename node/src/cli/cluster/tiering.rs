@@ -5,7 +5,7 @@ use crate::cli::exit::CliError;
 use crate::cli::output::{self, yes_no};
 use clap::Args;
 use imprint_client::{Admin, v1};
-use imprint_node_state::support::suggest::suggest;
+use imprint_node_base::support::suggest::suggest;
 use serde_json::json;
 use std::time::Duration;
 

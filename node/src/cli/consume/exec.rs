@@ -8,7 +8,7 @@ use super::super::output::say;
 use super::job::{Job, Watchdog};
 use imprint_client::Received;
 use imprint_client::group::DEAD_LETTER_HEADERS;
-use imprint_node_state::support::units::format_duration;
+use imprint_node_base::support::units::format_duration;
 use std::io::{self, Write};
 use std::ops::RangeInclusive;
 use std::process::{ExitStatus, Stdio};

@@ -13,7 +13,7 @@ use crate::cli::exit::CliError;
 use crate::cli::output::{say, stdout_closed};
 use futures_util::{FutureExt, StreamExt, future::LocalBoxFuture, stream};
 use imprint_client::{Job, Queues, Received, TopicPartition, Verdict, Worker, WorkerOptions, v1};
-use imprint_node_state::support::suggest::suggest;
+use imprint_node_base::support::suggest::suggest;
 use imprint_raft::causes::with_causes;
 use std::collections::BTreeMap;
 use std::convert::identity;

@@ -20,7 +20,7 @@ pub(super) async fn run(context: &Context, group: &str) -> Result<(), CliError> 
 fn described(group: &v1::GroupDescription) -> String {
     let mut text = format!(
         "group        {}\ncoordinator  node {}\ngeneration   {}\nmembers      {}\nlag          {}\n",
-        imprint_node_state::support::escape::line(&group.group),
+        imprint_node_base::support::escape::line(&group.group),
         group.coordinator_node,
         group.generation,
         group.members.len(),
@@ -30,13 +30,13 @@ fn described(group: &v1::GroupDescription) -> String {
         let state = format!("{} {}", group.kafka_state, group.kafka_protocol);
         text.push_str(&format!(
             "kafka        {}\n",
-            imprint_node_state::support::escape::line(state.trim_end())
+            imprint_node_base::support::escape::line(state.trim_end())
         ));
     }
     for problem in problems(group) {
         text.push_str(&format!(
             "attention    {}\n",
-            imprint_node_state::support::escape::line(&problem)
+            imprint_node_base::support::escape::line(&problem)
         ));
     }
     if !group.members.is_empty() {

@@ -9,10 +9,10 @@ use crate::cli::time::{StartAt, TimeSpec};
 use crate::cli::{topic::warn, units};
 use clap::{Args, ValueEnum};
 use imprint_client::v1::{self, queue_settings::Start};
+use imprint_node_base::support::{escape, suggest::suggest, units::format_duration};
 use imprint_node_state::controller::configs::{
     DELIVERY_LIMIT, Definition, LOCK_DURATION, MAX_DELAY_MS, MAX_IN_FLIGHT, Values, items,
 };
-use imprint_node_state::support::{escape, suggest::suggest, units::format_duration};
 use imprint_proto::limits::MAX_RETRY_PAUSE_MS;
 use serde_json::{Value, json};
 use std::{cmp::Reverse, time::Duration};

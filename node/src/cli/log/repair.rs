@@ -5,7 +5,7 @@ use super::super::exit::CliError;
 use super::super::output::{self, table};
 use super::args::RepairArgs;
 use super::directory::{self, Directory, relative, report_value};
-use imprint_node_state::version::{LATEST, mark};
+use imprint_node_base::version::{LATEST, mark};
 use imprint_raft::causes::with_causes;
 use imprint_raft::datadir::version_mark;
 use imprint_raft::disk::{InlineOffload, Io, RealDisk};

@@ -3,7 +3,7 @@
 use super::super::args::Format;
 use super::super::exit::CliError;
 use super::super::output;
-use imprint_node_state::support::escape;
+use imprint_node_base::support::escape;
 use imprint_raft::offline::{Field, Fields};
 use serde_json::{Map, Value};
 use std::fs::File;

@@ -4,15 +4,15 @@ use crate::cli::{acl, bindings, context::Context, exit::CliError, output};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::Subcommand;
 use imprint_client::v1;
-use imprint_node_state::{
+use imprint_node_base::{
     access::{
         bindings::{WILDCARD, operation_name, resource_name},
         rights::{kind_name, right_name},
         users::MAX_ACLS_PER_USER,
     },
-    controller::settings::check_name,
     support::{private_file, text_file},
 };
+use imprint_node_state::controller::settings::check_name;
 use serde::Deserialize;
 use serde_json::json;
 use std::path::{Path, PathBuf};

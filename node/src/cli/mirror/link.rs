@@ -10,7 +10,8 @@ use crate::cli::{
 };
 use clap::Args;
 use imprint_client::v1::{self, link_source::Kind};
-use imprint_node_state::{retention::format::size, support::btree};
+use imprint_node_base::support::btree;
+use imprint_node_state::retention::format::size;
 use serde_json::json;
 use std::collections::BTreeMap;
 

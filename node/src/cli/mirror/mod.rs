@@ -244,6 +244,6 @@ fn print_changed(
 fn lines(lines: impl IntoIterator<Item = String>) -> String {
     lines
         .into_iter()
-        .map(|line| imprint_node_state::support::escape::line(&line) + "\n")
+        .map(|line| imprint_node_base::support::escape::line(&line) + "\n")
         .collect()
 }

@@ -9,7 +9,8 @@ use crate::cli::{
 use clap::Args;
 use futures_util::{StreamExt, stream};
 use imprint_client::v1::{self, SwitchStep, preview_switch_request::Step};
-use imprint_node_state::support::{btree, link_view};
+use imprint_node_base::support::btree;
+use imprint_node_core::mirrors::link_view;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 

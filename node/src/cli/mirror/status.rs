@@ -7,10 +7,9 @@ use crate::cli::{
     output::{self, or_dash, table},
 };
 use imprint_client::v1;
-use imprint_node_state::{
-    retention::format,
-    support::{btree, findings::Code, link_view},
-};
+use imprint_node_base::support::btree;
+use imprint_node_core::mirrors::{findings::Code, link_view};
+use imprint_node_state::retention::format;
 use serde_json::Value;
 
 pub async fn show(context: &Context, name: String) -> Result<(), CliError> {

@@ -9,11 +9,13 @@ use crate::cli::{
 use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use imprint_client::{Client, v1};
-use imprint_node_state::{
+use imprint_node_base::{
     failure::{Failure, Subreason},
+    support::btree,
+};
+use imprint_node_state::{
     schema_codecs::{OutsideRegistry, SchemaBody},
     schemas::{READONLY, READWRITE},
-    support::btree,
 };
 use prost::Message;
 use serde::de::DeserializeOwned;

@@ -15,7 +15,7 @@ use super::{
 };
 use clap::{ArgGroup, Args, Subcommand};
 use imprint_client::{Client, v1};
-use imprint_node_state::{failure::Subreason, support::text_file};
+use imprint_node_base::{failure::Subreason, support::text_file};
 use imprint_proto::paging::all_pages;
 use imprint_schemas::MAX_SCHEMA_BYTES;
 use serde_json::{Value, json};

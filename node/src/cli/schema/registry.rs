@@ -3,11 +3,11 @@
 use crate::cli::exit::CliError;
 use clap::Args;
 use imprint_client::{Client, v1};
-use imprint_node_state::{
+use imprint_node_base::{
     failure::{Failure, Reason},
-    schema_codecs::{Codec, OutsideRegistry},
     support::text_file,
 };
+use imprint_node_state::schema_codecs::{Codec, OutsideRegistry};
 use std::path::PathBuf;
 
 /// How to log in to another registry.

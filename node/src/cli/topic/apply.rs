@@ -7,14 +7,14 @@ use crate::cli::exit::{CliError, ExitStatus, file_error, several};
 use crate::cli::output;
 use clap::Args;
 use imprint_client::{Code, NewTopic, v1};
+use imprint_node_base::support::suggest::suggest;
+use imprint_node_base::support::{btree, text_file};
 use imprint_node_state::controller::protection::is_protected;
 use imprint_node_state::controller::redundancy;
 use imprint_node_state::controller::settings::{
     self, CLEANUP_POLICY, COMPACTION, MAX_BATCH_BYTES, PROTECTED, Refusal, Settings, spelled,
     with_units,
 };
-use imprint_node_state::support::suggest::suggest;
-use imprint_node_state::support::{btree, text_file};
 use serde::{Deserialize, Deserializer, de};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};

@@ -9,12 +9,12 @@ use crate::cli::history;
 use crate::cli::output::{self, or_dash, table};
 use crate::cli::time::format_micros;
 use imprint_client::v1;
+use imprint_node_base::support::suggest::suggest;
 use imprint_node_state::controller::is_internal;
 use imprint_node_state::controller::settings::{
     COMPRESS_HISTORY, SEGMENT_BYTES, TIERED, TRANSACTIONS,
 };
 use imprint_node_state::retention::format;
-use imprint_node_state::support::suggest::suggest;
 use imprint_raft::journal::history::MIN_SAVING_PERCENT;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

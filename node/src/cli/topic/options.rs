@@ -4,11 +4,11 @@ use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, Table, table};
 use imprint_client::v1;
+use imprint_node_base::support::btree;
+use imprint_node_base::support::suggest::suggest;
 use imprint_node_state::controller::settings::{
     self, CLEANUP_POLICY, Kind, ROWS, Row, TRANSACTIONS, TopicSettings, Unit,
 };
-use imprint_node_state::support::btree;
-use imprint_node_state::support::suggest::suggest;
 use serde_json::{Value, json};
 
 /// Prints every setting that a topic may have.

@@ -5,10 +5,10 @@
 //! * The label appears in metrics and errors, and names the typed sender, `core::forwarded::label(&request)`.
 //! * A codec is `proto`, `envelope`, `empty`, or `raw` for bytes that the sender and the handler interpret.
 //! * `handler` computes the reply from the request `r`. `Box::pin` a large future: every call allocates as much as the largest.
-//! * `rights` are checked again before the handler runs: those of the `request` in `core/calls.rs`, those of another request
+//! * `rights` are checked again before the handler runs: those of the `request` in `node/core/src/calls.rs`, those of another request
 //!   type there, or `none`.
 //!
-//! `core/forwarded.rs` makes the senders from the rows. `core/dispatch.rs` makes the dispatch, and imports their types.
+//! `node/core/src/forwarded.rs` makes the senders from the rows. `node/core/src/dispatch.rs` makes the dispatch, and imports their types.
 
 /// Passes the table to a macro.
 #[macro_export]

@@ -236,7 +236,7 @@ fn a_file_means_the_same_in_every_encoding() {
     ] {
         std::fs::write(&file, &bytes).unwrap();
         assert_eq!(live.ok(&apply), "dry run: topic a: created\n");
-        let lines = imprint_node_state::support::text_file::lines(std::io::Cursor::new(bytes));
+        let lines = imprint_node_base::support::text_file::lines(std::io::Cursor::new(bytes));
         let lines = Vec::from_iter(lines.unwrap().map(|(number, line)| (number, line.unwrap())));
         assert_eq!(
             lines,

@@ -1,7 +1,7 @@
 //! The commands that messages suggest work when they are pasted into a shell.
 
 use super::*;
-use imprint_node_state::support::suggest::quote;
+use imprint_node_base::support::suggest::quote;
 
 /// The first command in backticks.
 fn suggested(output: &Output) -> String {

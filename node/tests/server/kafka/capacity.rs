@@ -2,7 +2,7 @@
 
 use super::*;
 use imprint_corpus::eventually;
-use imprint_node_state::{failure::Failure, request::CallContext};
+use imprint_node_base::{failure::Failure, request::CallContext};
 use kafka_protocol::{
     ResponseError::*,
     messages::{

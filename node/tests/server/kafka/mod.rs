@@ -30,8 +30,8 @@ mod transactions;
 
 use bytes::{Buf, Bytes};
 use imprint_client::{Client, ClientOptions, NewTopic, Position, TrimTopic};
+use imprint_node_base::config::{NodeConfig, Settings};
 use imprint_node_server::dev::{self, DevCluster};
-use imprint_node_state::config::{NodeConfig, Settings};
 use kafka_protocol::{
     messages::{
         FetchRequest, ProduceRequest, RequestHeader, ResponseHeader, TopicName,
@@ -126,7 +126,7 @@ impl Broker {
     /// As [`Self::restart`], with no limit on the logical version.
     pub async fn upgrade(mut self) -> Self {
         for (config, _) in &mut self.configs {
-            config.max_version = imprint_node_state::version::LATEST;
+            config.max_version = imprint_node_base::version::LATEST;
         }
         self.restart().await
     }

@@ -2,11 +2,11 @@
 
 use super::{Broker, batch, record};
 use imprint_corpus::eventually;
+use imprint_node_base::{request::CallContext, version::LATEST};
 use imprint_node_server::{
     dev,
     node::{Node, RunningNode},
 };
-use imprint_node_state::{request::CallContext, version::LATEST};
 use imprint_proto::v1;
 use imprint_raft::seams::SystemClock;
 use kafka_protocol::messages::ApiVersionsRequest;

@@ -4,11 +4,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use imprint_client::{Client, ClientOptions, Dial};
+use imprint_node_base::config::{NodeConfig, Settings};
 use imprint_node_server::{
     dev,
     node::{Node, RunningNode, Seams},
 };
-use imprint_node_state::config::{NodeConfig, Settings};
 use imprint_raft::{
     disk::{Io, Offload, SimDisk},
     meta::MemMeta,

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use imprint_node_core::core::Core;
-use imprint_node_state::config::units::parse_size;
+use imprint_node_base::config::units::parse_size;
+use imprint_node_core::Core;
 use imprint_node_state::consumer_groups::GroupsState;
 use imprint_node_state::controller::ControllerState;
 use imprint_node_state::queues::QueuesState;

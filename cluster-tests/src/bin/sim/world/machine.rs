@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use imprint_node_core::core::Core;
+use imprint_node_base::config::{HostPort, NodeConfig, Settings};
+use imprint_node_core::Core;
 use imprint_node_server::node::{Node, NodeError, Seams};
-use imprint_node_state::config::{HostPort, NodeConfig, Settings};
 use imprint_node_state::formation::FormationError;
 use imprint_proto::ids::NodeId;
 use imprint_raft::causes::with_causes;

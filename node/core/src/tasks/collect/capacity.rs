@@ -1,8 +1,8 @@
 //! The use of the limits in `core::health::capacity`.
 
 use super::number;
-use crate::core::Core;
-use crate::metrics::scrape::gauges;
+use crate::Core;
+use imprint_node_base::metrics::scrape::gauges;
 use prometheus_client::encoding::DescriptorEncoder;
 use std::fmt;
 

@@ -1,7 +1,7 @@
 //! Compaction and compression, which only a partition's leader exports.
 
-use crate::core::{Core, duties::Work};
-use crate::metrics::scrape::{gauges, single};
+use crate::{Core, duties::Work};
+use imprint_node_base::metrics::scrape::{gauges, single};
 use imprint_proto::ids::GroupId;
 use prometheus_client::{encoding::DescriptorEncoder, metrics::counter::ConstCounter};
 use std::{fmt, sync::atomic::Ordering::Relaxed};

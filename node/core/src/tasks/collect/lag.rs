@@ -1,9 +1,9 @@
 //! Consumer group lag and membership, exported only by the group's coordinator.
 
 use super::number;
-use crate::config::keys;
-use crate::core::Core;
-use crate::metrics::scrape::{counters, gauges, single};
+use crate::Core;
+use imprint_node_base::config::keys;
+use imprint_node_base::metrics::scrape::{counters, gauges, single};
 use prometheus_client::{encoding::DescriptorEncoder, metrics::counter::ConstCounter};
 use std::fmt;
 
@@ -45,7 +45,7 @@ fn encode_memberships(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::
     counters(encoder, "group_rebalances", help, generations)
 }
 
-fn labels(lag: &crate::consumer_groups::Lag) -> [(&'static str, String); 3] {
+fn labels(lag: &imprint_node_state::consumer_groups::Lag) -> [(&'static str, String); 3] {
     [
         ("group", lag.group.to_string()),
         ("topic", lag.topic.to_string()),

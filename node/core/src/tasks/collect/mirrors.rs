@@ -1,10 +1,10 @@
 //! Links: the lag of the mirrors' partitions that this node leads, and the state of all mirrors.
 
 use super::number;
-use crate::controller::mirrors::MirrorRecord;
-use crate::core::Core;
-use crate::metrics::scrape::gauges;
-use crate::support::link_view::state_name;
+use crate::Core;
+use crate::mirrors::link_view::state_name;
+use imprint_node_base::metrics::scrape::gauges;
+use imprint_node_state::controller::mirrors::MirrorRecord;
 use imprint_proto::v1::MirrorState;
 use prometheus_client::encoding::DescriptorEncoder;
 use std::fmt;

@@ -12,10 +12,10 @@ mod transactions;
 
 pub use tiering::TierCollector;
 
-use crate::backend::LogOffsets;
-use crate::core::{CONTROLLER, Core};
-use crate::metrics::scrape::{counters, gauges, single};
-use crate::version::FEATURES;
+use crate::{CONTROLLER, Core};
+use imprint_node_base::metrics::scrape::{counters, gauges, single};
+use imprint_node_base::version::FEATURES;
+use imprint_node_state::backend::LogOffsets;
 use prometheus_client::{
     collector::Collector,
     encoding::DescriptorEncoder,

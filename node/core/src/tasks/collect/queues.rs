@@ -1,9 +1,9 @@
 //! The delivery state of work queues, exported only by the node that coordinates it.
 
 use super::number;
-use crate::config::keys;
-use crate::core::{Core, queues::QueueStatus};
-use crate::metrics::scrape::{counters, gauges};
+use crate::{Core, queues::QueueStatus};
+use imprint_node_base::config::keys;
+use imprint_node_base::metrics::scrape::{counters, gauges};
 use prometheus_client::encoding::DescriptorEncoder;
 use std::fmt;
 

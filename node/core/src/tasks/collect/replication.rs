@@ -1,12 +1,10 @@
 //! Replication health, and traffic by topic.
 
 use super::{gauge, number};
-use crate::{
-    core::Core,
-    metrics::{
-        scrape::{counters, gauges, single},
-        traffic::TopicTraffic,
-    },
+use crate::Core;
+use imprint_node_base::metrics::{
+    scrape::{counters, gauges, single},
+    traffic::TopicTraffic,
 };
 use imprint_proto::ids::GroupId;
 use prometheus_client::{encoding::DescriptorEncoder, metrics::counter::ConstCounter};

@@ -1,9 +1,9 @@
 //! Tiered storage: each replica's remote bytes, the leaders' upload lag, and this node's traffic with the bucket.
 
 use super::{gauge, number};
-use crate::core::{Core, duties::Work};
-use crate::metrics::scrape::{counters, gauges, single};
-use crate::tiering::{may_have_objects, wants_uploads, why_paused};
+use crate::{Core, duties::Work};
+use imprint_node_base::metrics::scrape::{counters, gauges, single};
+use imprint_node_state::tiering::{may_have_objects, wants_uploads, why_paused};
 use imprint_proto::ids::GroupId;
 use imprint_raft::consensus::Groups;
 use prometheus_client::{

@@ -1,7 +1,8 @@
 //! Evicted transactional ids, and unfinished transactions, which only their coordinator exports.
 
-use crate::metrics::scrape::single;
-use crate::{controller::TRANSACTIONS_TOPIC, core::Core, transactions::TransactionsState};
+use crate::Core;
+use imprint_node_base::metrics::scrape::single;
+use imprint_node_state::{controller::TRANSACTIONS_TOPIC, transactions::TransactionsState};
 use prometheus_client::{
     encoding::DescriptorEncoder,
     metrics::{counter::ConstCounter, gauge::ConstGauge},

@@ -10,12 +10,12 @@ use super::{
     adoption::{Adoption, Roll},
     patrol::{Duty, DutyError, NEXT_ROUND, Visit, Visits, patrol_until_stopped},
 };
-use crate::{
+use crate::{Core, duties::Work};
+use async_trait::async_trait;
+use imprint_node_state::{
     compaction::{Backlog, PassError, why_paused},
     controller::settings::{Settings, TopicSettings},
-    core::{Core, duties::Work},
 };
-use async_trait::async_trait;
 use imprint_raft::consensus::history::StepError;
 use pass::Pass;
 use std::{

@@ -1,18 +1,16 @@
-//! One compaction pass over one partition: runs the stages of [`crate::compaction`] off the runtime, and replicates each file.
+//! One compaction pass over one partition: runs the stages of [`imprint_node_state::compaction`] off the runtime, and replicates each file.
 
-use crate::{
+use crate::{duties::Deletion, tasks::patrol::Visit};
+use futures_util::future::join;
+use imprint_node_base::{config::keys, version::READER_SAFEGUARDS};
+use imprint_node_state::{
     backend::History,
     compaction::{
         Backlog, DuePass, Fates, Inputs, Job, KeyMap, PassError, Progress, Rewrite, Scan, Survey,
         bytes_of,
     },
-    config::keys,
     controller::settings::TopicSettings,
-    core::duties::Deletion,
-    tasks::patrol::Visit,
-    version::READER_SAFEGUARDS,
 };
-use futures_util::future::join;
 use imprint_proto::pacing::transfer_time;
 use imprint_raft::{
     consensus::history::{FileWriter, Scratch, StepError},

@@ -1,8 +1,9 @@
 //! Opens replicas, a few at a time. An open that waits for a hanging disk call goes on in a task of its own, so it holds up only that
 //! partition.
 
-use crate::{backend::OpenReplica, core::LocalNode};
+use crate::LocalNode;
 use futures_util::{StreamExt, stream};
+use imprint_node_state::backend::OpenReplica;
 use imprint_proto::ids::GroupId;
 use imprint_raft::disk::MAX_HANGING_REPLICAS;
 use std::collections::HashMap;

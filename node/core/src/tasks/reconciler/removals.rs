@@ -1,10 +1,8 @@
 //! Removes replicas, each in a task of its own. A removal waits for the replica's disk jobs, and one that hangs must hold up only
 //! that partition.
 
-use crate::{
-    core::{Core, LocalNode},
-    support::runtime::release_free_memory,
-};
+use crate::{Core, LocalNode};
+use imprint_node_base::support::runtime::release_free_memory;
 use imprint_proto::ids::GroupId;
 use std::{
     collections::{BTreeSet, HashMap},

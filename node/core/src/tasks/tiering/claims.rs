@@ -1,27 +1,25 @@
-//! The rounds that prove this cluster's [ownership](crate::tiering::ownership) of its objects, and the pause for a second owner.
+//! The rounds that prove this cluster's [ownership](imprint_node_state::tiering::ownership) of its objects, and the pause for a second owner.
 //!
 //! A node runs a round when its work needs one. The controller's leader also runs them while nothing is uploaded, so that a copy
 //! soon lacks the newest claim. An owner that finds a rival leaves a mark that pauses the rival too. A node that has not proved
 //! ownership since its start leaves none, so a stale copy does not disturb its original.
 
 use super::{CONTROLLER_TIMEOUT, VISIT_EVERY};
-use crate::{
-    config::keys,
+use crate::{CONTROLLER, Core, duties::Work};
+use bytes::Bytes;
+use futures_util::{StreamExt, future::try_join_all, stream};
+use imprint_node_base::{config::keys, request::CallContext, version::BUCKET_CUSTODY};
+use imprint_node_state::{
     controller::{
         custody::{ClaimPrefix, NoteSecondOwner},
         tiering::PauseTiering,
     },
-    core::{CONTROLLER, Core, duties::Work},
-    request::CallContext,
     tiering::{
         SECOND_OWNER,
         ownership::{self, Mark, Place},
         writable_prefix,
     },
-    version::BUCKET_CUSTODY,
 };
-use bytes::Bytes;
-use futures_util::{StreamExt, future::try_join_all, stream};
 use imprint_proto::paging::all_pages;
 use imprint_raft::{
     bucket::{Bucket, BucketError},

@@ -2,20 +2,20 @@
 
 use super::claims::writable_place;
 use crate::{
-    backend::History,
-    config::keys,
-    controller::settings::TopicSettings,
-    core::{
-        Core,
-        duties::{Deletion, Work},
-    },
+    Core,
+    duties::{Deletion, Work},
     tasks::{
         adoption::{Adoption, Roll},
         patrol::{Duty, DutyError, VISIT_EVERY, Visit, Visits},
     },
-    tiering::{wants_uploads, writable_prefix},
 };
 use async_trait::async_trait;
+use imprint_node_base::config::keys;
+use imprint_node_state::{
+    backend::History,
+    controller::settings::TopicSettings,
+    tiering::{wants_uploads, writable_prefix},
+};
 use imprint_raft::{
     consensus::history::{LocalRetention, TierError},
     disk::SpaceLevel,

@@ -10,13 +10,10 @@ mod restored;
 pub use restored::hold_if_restored;
 
 use super::patrol::{RETRY_AFTER_MAX, VISIT_EVERY, patrol};
-use crate::{
-    config::keys,
-    core::{CONTROLLER, Core, duties::Work},
-    request::CallContext,
-    tiering::{self, Guarded, probe, writable_prefix},
-};
+use crate::{CONTROLLER, Core, duties::Work};
 use duties::{Evict, Sweep, Upload};
+use imprint_node_base::{config::keys, request::CallContext};
+use imprint_node_state::tiering::{self, Guarded, probe, writable_prefix};
 use imprint_proto::ids::GroupId;
 use imprint_raft::{
     bucket::{Bucket, BucketError},

@@ -4,14 +4,16 @@
 //! new claim and looks for the objects. So the file is uploaded again.
 
 use super::{CONTROLLER_TIMEOUT, VISIT_EVERY};
-use crate::{
-    controller::custody::{ReportMove, StartMove},
-    core::{CONTROLLER, Core, VerifyCopy},
+use crate::{CONTROLLER, Core, VerifyCopy};
+use futures_util::{StreamExt, stream};
+use imprint_node_base::{
     failure::{Failure, Reason},
     request::CallContext,
+};
+use imprint_node_state::{
+    controller::custody::{ReportMove, StartMove},
     tiering::may_have_objects,
 };
-use futures_util::{StreamExt, stream};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 

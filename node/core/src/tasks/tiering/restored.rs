@@ -4,13 +4,12 @@
 //! from uploading and deleting until the controller has the pause.
 
 use super::{CONTROLLER_TIMEOUT, VISIT_EVERY, catch_up};
-use crate::{
-    controller::tiering::PauseTiering,
-    core::Core,
+use crate::Core;
+use imprint_node_base::{
     request::CallContext,
-    tiering::PAUSED,
     version::{self, TIERING},
 };
+use imprint_node_state::{controller::tiering::PauseTiering, tiering::PAUSED};
 use imprint_raft::{
     datadir::{restored::TIERING_HOLD, version_mark},
     disk::{Disk, Io, offloaded, remove_if_there, replace_file},

@@ -6,10 +6,10 @@ use crate::{
         bindings::{operation_name, resource_name},
         rights::{kind_name, right_name},
     },
-    core::Core,
     failure::Failure,
     request::CallContext,
 };
+use imprint_node_core::Core;
 use imprint_proto::v1;
 use serde_json::{Value, json};
 

@@ -5,11 +5,11 @@ use crate::{
     access::{Resource, Right},
     config::keys,
     controller::settings::TRANSACTIONS,
-    core::{Core, calls::Unary},
     failure::Failure,
     request::CallContext,
     version,
 };
+use imprint_node_core::{Core, calls::Unary};
 use imprint_proto::v1::{self, position::At};
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -1,12 +1,12 @@
 //! The embedded files, and the security headers of every response of the console.
 
-use crate::core::Core;
 use axum::{
     body::Body,
     http::{Method, header, request::Parts},
     response::{IntoResponse, Response},
     routing::{MethodRouter, get},
 };
+use imprint_node_core::Core;
 use std::sync::Arc;
 
 /// No inline or foreign code. With Trusted Types required and no policy allowed, no script can parse a string as HTML.

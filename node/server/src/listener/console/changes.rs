@@ -1,7 +1,8 @@
 //! The actions that change a topic's settings, delete a topic or a group, or change rights.
 
 use super::{Named, actions::act, invalid};
-use crate::{core::Core, failure::Failure, request::CallContext};
+use crate::{failure::Failure, request::CallContext};
+use imprint_node_core::Core;
 use imprint_proto::v1::{self, AclResource, AclRight, BindingOperation, BindingResource};
 use serde::Deserialize;
 use serde_json::{Value, json};

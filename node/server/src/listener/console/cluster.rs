@@ -3,15 +3,15 @@
 use crate::{
     access::{Resource, Right},
     controller::{ControllerState, PartitionRecord},
-    core::{
-        Core,
-        operations::activity::{Leaders, NodeActivity},
-    },
     failure::Failure,
     listener::kafka::registered_name,
     metrics::latency,
     request::CallContext,
-    support::link_view,
+};
+use imprint_node_core::{
+    Core,
+    mirrors::link_view,
+    operations::activity::{Leaders, NodeActivity},
 };
 use imprint_proto::{ids::NodeId, v1};
 use serde_json::{Value, json};

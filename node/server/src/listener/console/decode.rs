@@ -2,12 +2,12 @@
 
 use super::messages::cut;
 use crate::{
-    core::Core,
     failure::Failure,
     request::CallContext,
     schema_codecs::{CodecCache, Decoded, Part, request_for},
 };
 use imprint_client::Record;
+use imprint_node_core::Core;
 use imprint_schemas::{Framed, MAX_RECORD_BYTES, Tag};
 use serde_json::{Value, json};
 use std::time::Duration;

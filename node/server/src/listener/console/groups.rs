@@ -1,7 +1,8 @@
 //! Consumer groups and queues. The metadata of committed offsets is left out, since it is application data.
 
 use super::{After, Named};
-use crate::{core::Core, failure::Failure, request::CallContext};
+use crate::{failure::Failure, request::CallContext};
+use imprint_node_core::Core;
 use imprint_proto::v1;
 use serde_json::{Value, json};
 

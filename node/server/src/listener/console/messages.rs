@@ -9,13 +9,13 @@ use super::{
 use crate::{
     access::{Resource, Right},
     config::keys,
-    core::{Core, Polled, access::Direction},
     failure::{Failure, Reason, Subreason},
     request::CallContext,
     support::fan_out::join_all,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use imprint_client::{KEY_HEADER, NewMessage, Record, records_of};
+use imprint_node_core::{Core, Polled, access::Direction};
 use imprint_proto::{
     batch::{StampedBatch, TransactionFilter, batches_in},
     v1::{self, position::At},

@@ -28,7 +28,6 @@ pub(super) use same_origin::check_host;
 use crate::{
     access::Principal,
     config::keys,
-    core::Core,
     failure::{Failure, Reason, Subreason},
     request::CallContext,
 };
@@ -40,6 +39,7 @@ use axum::{
     routing::{MethodFilter, MethodRouter, on},
 };
 use futures_util::FutureExt;
+use imprint_node_core::Core;
 use serde::{
     Deserialize, Deserializer,
     de::{DeserializeOwned, Error},

@@ -3,10 +3,10 @@
 use crate::{
     access::{Resource, Right},
     config::keys,
-    core::Core,
     failure::Failure,
     request::CallContext,
 };
+use imprint_node_core::Core;
 use imprint_proto::v1;
 use serde::Deserialize;
 use serde_json::{Value, json};

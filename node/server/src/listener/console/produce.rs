@@ -3,12 +3,12 @@
 use super::{Named, actions::act};
 use crate::{
     access::{Resource, Right},
-    core::{Core, Draft},
     failure::Failure,
     request::CallContext,
     schema_codecs::{Part, request_for_latest},
 };
 use imprint_client::Partitioner;
+use imprint_node_core::{Core, Draft};
 use imprint_proto::v1;
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -6,8 +6,9 @@
 //!   choose the `Host` header, which a node without authentication therefore checks.
 
 use super::forbidden;
-use crate::{config::keys, core::Core, failure::Failure};
+use crate::{config::keys, failure::Failure};
 use axum::http::{HeaderMap, header, uri::Authority};
+use imprint_node_core::Core;
 use std::net::IpAddr;
 
 pub(super) fn check(core: &Core, headers: &HeaderMap) -> Result<(), Failure> {

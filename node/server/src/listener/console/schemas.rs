@@ -2,11 +2,11 @@
 
 use super::{After, Named};
 use crate::{
-    core::Core,
     failure::Failure,
     request::CallContext,
     schemas::{check_subject, no_subject},
 };
+use imprint_node_core::Core;
 use imprint_proto::v1;
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -10,13 +10,13 @@ use super::{
     within,
 };
 use crate::{
-    core::Core,
     failure::Failure,
     request::CallContext,
     schema_codecs::{CodecCache, Part},
 };
 use futures_util::{StreamExt, stream};
 use imprint_client::records_of;
+use imprint_node_core::Core;
 use imprint_proto::{
     batch::StampedBatch,
     v1::{self, position::At},

@@ -4,11 +4,11 @@ use super::{Named, invalid, within};
 use crate::{
     access::{Resource, Right},
     controller::settings::{self, MAX_BATCH_BYTES, ROWS},
-    core::{Core, operations::activity::Leaders},
     failure::{Failure, Reason},
     request::CallContext,
     support::btree,
 };
+use imprint_node_core::{Core, operations::activity::Leaders};
 use imprint_proto::v1;
 use serde_json::{Value, json};
 use std::{sync::Arc, time::Duration};

@@ -1,7 +1,8 @@
 //! Transactional ids, and the latest transaction of each.
 
 use super::{After, Named};
-use crate::{core::Core, failure::Failure, request::CallContext};
+use crate::{failure::Failure, request::CallContext};
+use imprint_node_core::Core;
 use imprint_proto::v1;
 use serde_json::{Value, json};
 

@@ -2,10 +2,10 @@
 
 use super::services::has_rule;
 use crate::{
-    core::Core,
     failure::{Failure, Reason},
     request::{Caller, Identity},
 };
+use imprint_node_core::Core;
 use std::{
     sync::Arc,
     task::{Context, Poll},

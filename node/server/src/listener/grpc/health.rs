@@ -1,6 +1,6 @@
 //! `grpc.health.v1`: serving means that a write through this node would work.
 
-use crate::core::Core;
+use imprint_node_core::Core;
 use imprint_proto::v1::{admin_service_server, group_service_server, log_service_server};
 use imprint_raft::timers;
 use std::{sync::Arc, time::Duration};

@@ -1,7 +1,7 @@
 //! The gRPC side: connections from named listeners, the services, health and reflection.
 //!
 //! Nothing is decided here but how a call arrives (deadline, listener) and how its failure is
-//! written; [`crate::core`] does the work.
+//! written; [`imprint_node_core`] does the work.
 
 mod authenticate;
 mod deadline;

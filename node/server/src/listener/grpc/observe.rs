@@ -9,10 +9,10 @@ use super::{
     until_stop::until_stop,
 };
 use crate::{
-    core::batch_size::SizeLimit,
     failure::{Failure, Reason},
     metrics::Metrics,
 };
+use imprint_node_core::batch_size::SizeLimit;
 use imprint_raft::panics;
 use std::{
     future::Future,

@@ -10,12 +10,10 @@ use super::{
     outbox::{Message, Outbox, Patience},
     services::{caller, messages, open, status_of},
 };
-use crate::{
-    core::{Core, Items, Polled, PolledOne},
-    failure::Failure,
-};
+use crate::failure::Failure;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::StreamExt;
+use imprint_node_core::{Core, Items, Polled, PolledOne};
 use imprint_proto::v1;
 use prost::Message as _;
 use std::{

@@ -4,7 +4,8 @@ use super::{
     accept, authenticate::Authenticate, health, observe::Observe, readers::Readers,
     services::Services,
 };
-use crate::{config::Limits, core::Core};
+use crate::config::Limits;
+use imprint_node_core::Core;
 use imprint_proto::limits::DEFAULT_MAX_BATCH_BYTES;
 use imprint_proto::v1::{
     FILE_DESCRIPTOR_SET, backup_service_server, log_service_server::LogServiceServer,

@@ -3,16 +3,16 @@
 use super::{deadline, server::decompressing};
 use crate::{
     access::Principal,
-    core::{
-        Core,
-        batch_size::SizeLimit,
-        calls::{Unary, with_calls},
-    },
     failure::{Failure, Reason},
     request::{CallContext, Caller, Identity},
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
+use imprint_node_core::{
+    Core,
+    batch_size::SizeLimit,
+    calls::{Unary, with_calls},
+};
 use imprint_proto::unary::{Encoded, Method, decode};
 use imprint_proto::v1;
 use prost::Message;

@@ -3,9 +3,9 @@
 mod outcome;
 
 use super::{Call, connection::Closed, fetch, fetch_frame, produce, share};
-use crate::core::Pipeline;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
+use imprint_node_core::Pipeline;
 use imprint_proto::kafka::requests::{self, RequestError};
 use kafka_protocol::{
     ResponseError,

@@ -6,11 +6,11 @@ use crate::{
     access::{Resource, Right},
     config::HostPort,
     controller::TopicRecord,
-    core::{Core, coordinator::Coordinator, transactions::Transactions},
     failure::Failure,
     listener::accept::Accepted,
     request::{CallContext, Caller},
 };
+use imprint_node_core::{Core, coordinator::Coordinator, transactions::Transactions};
 use imprint_proto::ids::NodeId;
 use kafka_protocol::protocol::StrBytes;
 use parking_lot::Mutex;

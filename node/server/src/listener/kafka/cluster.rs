@@ -5,12 +5,12 @@ use crate::{
     access::{Resource, Right},
     config::keys,
     controller::{TopicRecord, settings},
-    core::{Core, Found, all_partitions},
     failure::Reason,
     formation,
     request::CallContext,
 };
 use futures_util::{StreamExt, stream};
+use imprint_node_core::{Core, Found, all_partitions};
 use imprint_proto::{ids::NodeId, v1};
 use kafka_protocol::{
     ResponseError,

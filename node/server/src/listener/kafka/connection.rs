@@ -10,12 +10,12 @@ use super::{
 };
 use crate::{
     config::keys,
-    core::{Core, Pipeline},
     failure::Failure,
     listener::{accept::Accepted, stalled::time_is_up},
     version::KAFKA,
 };
 use bytes::Bytes;
+use imprint_node_core::{Core, Pipeline};
 use imprint_proto::kafka::requests::{self, RequestError};
 use imprint_raft::{ready::ready_or, timers::IdleTimer};
 use kafka_protocol::{

@@ -17,11 +17,11 @@ use super::{
 };
 use crate::{
     access::{Resource, Right},
-    core::{Cursor, Form, Found, ReadLimits, Sink, access::Direction},
     failure::Failure,
     permits::Permit,
     request::CallContext,
 };
+use imprint_node_core::{Cursor, Form, Found, ReadLimits, Sink, access::Direction};
 use imprint_proto::{
     batch::{BatchPart, StampedBatch},
     ids::NodeId,

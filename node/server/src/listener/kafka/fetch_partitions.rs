@@ -13,11 +13,9 @@
 //! uses is no reader.
 
 use super::topic_ids::TopicRef;
-use crate::{
-    controller::ControllerState,
-    core::{Core, Cursor, Found, Sink},
-};
+use crate::controller::ControllerState;
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use imprint_node_core::{Core, Cursor, Found, Sink};
 use imprint_raft::timers;
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -10,10 +10,10 @@ use super::{
 };
 use crate::{
     config::keys,
-    core::Core,
     metrics::scrape::single,
     permits::{Budget, Permit},
 };
+use imprint_node_core::Core;
 use imprint_proto::kafka::requests::MAX_ELEMENTS;
 use kafka_protocol::{ResponseError, messages::FetchRequest};
 use parking_lot::Mutex;

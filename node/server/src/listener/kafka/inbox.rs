@@ -6,10 +6,10 @@
 use super::connection::Closed;
 use crate::{
     config::keys,
-    core::Core,
     permits::{Budget, Permit},
 };
 use bytes::{BufMut, Bytes};
+use imprint_node_core::Core;
 use std::{sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncRead, AsyncReadExt},

@@ -4,10 +4,8 @@
 //! once it has a leader: a candidate's may be ahead of the group's.
 
 use super::{Call, cluster, partitions::Epochs};
-use crate::{
-    core::{Core, Found},
-    request::CallContext,
-};
+use crate::request::CallContext;
+use imprint_node_core::{Core, Found};
 use imprint_proto::ids::{GroupId, NodeId};
 use imprint_raft::planted::Bug;
 use kafka_protocol::{ResponseError, messages::metadata_response::MetadataResponseBroker};

@@ -37,8 +37,9 @@ mod transactions;
 pub(crate) use call::{Call, Connection};
 
 use super::accept;
-use crate::{config::HostPort, core::Core};
+use crate::config::HostPort;
 use futures_util::StreamExt;
+use imprint_node_core::Core;
 use imprint_raft::{panics, seams::Listener};
 use parking_lot::Mutex;
 use prometheus_client::metrics::histogram::Histogram;

@@ -5,13 +5,9 @@ use super::{
     fetch::isolation,
     partitions::{Epochs, Named},
 };
-use crate::{
-    access::Right,
-    core::{Hosted, Located, Lookup},
-    failure::Failure,
-    request::CallContext,
-};
+use crate::{access::Right, failure::Failure, request::CallContext};
 use futures_util::{FutureExt, StreamExt, stream};
+use imprint_node_core::{Hosted, Located, Lookup};
 use imprint_raft::planted::Bug;
 use kafka_protocol::{
     ResponseError,

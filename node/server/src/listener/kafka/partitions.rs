@@ -3,10 +3,10 @@
 use super::{Call, errors};
 use crate::{
     access::{Resource, Right},
-    core::{Core, Found, Hosted},
     failure::Failure,
     request::CallContext,
 };
+use imprint_node_core::{Core, Found, Hosted};
 use imprint_proto::{ids::NodeId, v1};
 use kafka_protocol::{ResponseError, messages::BrokerId};
 

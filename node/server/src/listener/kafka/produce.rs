@@ -13,12 +13,8 @@ use super::{
     topic_ids::TopicRef,
     transactions,
 };
-use crate::{
-    access::Right,
-    core::{Found, Pipeline, Submission, access::Direction},
-    failure::Failure,
-    request::CallContext,
-};
+use crate::{access::Right, failure::Failure, request::CallContext};
+use imprint_node_core::{Found, Pipeline, Submission, access::Direction};
 use imprint_proto::{kafka::MAX_REPORTED_RECORDS, v1};
 use kafka_protocol::{
     ResponseError,

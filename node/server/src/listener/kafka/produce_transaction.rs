@@ -6,11 +6,11 @@
 use super::Call;
 use crate::{
     access::Right,
-    core::{Confirmation, Confirmations, Found, Pipeline},
     failure::{Failure, Reason},
     request::CallContext,
     transactions::ProducerEpoch,
 };
+use imprint_node_core::{Confirmation, Confirmations, Found, Pipeline};
 use imprint_proto::{
     batch::ProducerStamp,
     ids::GroupId,

@@ -1,7 +1,7 @@
 //! Quotas for Kafka clients: a Produce is not read while its user is over the quota, and responses say how long to pause.
 
 use super::{Call, Connection};
-use crate::core::access::Direction;
+use imprint_node_core::access::Direction;
 use kafka_protocol::messages::ApiKey;
 use std::time::Duration;
 

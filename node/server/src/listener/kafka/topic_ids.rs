@@ -4,10 +4,10 @@ use super::{Call, partitions::Named};
 use crate::{
     access::{Resource, Right},
     controller::{ControllerState, TopicRecord},
-    core::{Core, Found},
     failure::{Failure, Reason},
     request::CallContext,
 };
+use imprint_node_core::{Core, Found};
 use kafka_protocol::messages::TopicName;
 use parking_lot::Mutex;
 use std::{

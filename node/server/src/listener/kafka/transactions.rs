@@ -8,15 +8,15 @@ use crate::{
         pending::AnyCommit,
     },
     controller::is_internal,
-    core::{
-        Hosted,
-        coordinator::{OffsetResults, fail_together},
-        transactions::Transactions,
-    },
     failure::{Failure, Reason, Subreason},
     request::CallContext,
     support::{btree, pattern::Pattern},
     transactions::{Action, End, Init, ProducerEpoch},
+};
+use imprint_node_core::{
+    Hosted,
+    coordinator::{OffsetResults, fail_together},
+    transactions::Transactions,
 };
 use imprint_proto::v1::{self, TransactionState};
 use imprint_raft::planted::Bug;

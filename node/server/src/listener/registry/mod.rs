@@ -9,7 +9,6 @@ mod settings;
 
 use super::{accept, console, evict::Evicting, http};
 use crate::{
-    core::Core,
     failure::{Failure, Reason},
     schemas::Code,
 };
@@ -21,6 +20,7 @@ use axum::{
 };
 use bytes::Bytes;
 use futures_util::StreamExt;
+use imprint_node_core::Core;
 use imprint_raft::seams::{BoxStream, Listener};
 use serde_json::json;
 use std::{sync::Arc, time::Duration};

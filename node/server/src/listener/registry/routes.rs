@@ -6,7 +6,6 @@ use super::{
     settings::Setting,
 };
 use crate::{
-    core::{Core, calls::Unary},
     failure::Failure,
     request::CallContext,
     schema_codecs::{SchemaBody, references_json},
@@ -14,6 +13,7 @@ use crate::{
     support::btree,
 };
 use axum::http::{StatusCode, request::Parts};
+use imprint_node_core::{Core, calls::Unary};
 use imprint_proto::{paging::all_pages, v1};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

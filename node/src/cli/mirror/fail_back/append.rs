@@ -17,8 +17,8 @@ use crate::cli::{
 };
 use clap::Args;
 use imprint_client::{TransactionOptions, v1};
+use imprint_node_base::support::suggest::suggest;
 use imprint_node_state::controller::{mirrors::matches, settings::TopicSettings};
-use imprint_node_state::support::suggest::suggest;
 use serde_json::json;
 use std::path::PathBuf;
 

@@ -8,7 +8,7 @@
 //! ```
 
 use crate::cli::{exit::CliError, output};
-use imprint_node_state::support::{private_file, text_file};
+use imprint_node_base::support::{private_file, text_file};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
     collections::{BTreeMap, BTreeSet},

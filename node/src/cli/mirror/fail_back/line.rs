@@ -5,7 +5,7 @@ use crate::cli::{
     exit::CliError,
     json::{JsonMessage, Timestamps},
 };
-use imprint_node_state::support::text_file;
+use imprint_node_base::support::text_file;
 use serde::Deserialize;
 use std::{
     fs::File,

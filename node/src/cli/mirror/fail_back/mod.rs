@@ -21,8 +21,8 @@ use crate::cli::{context::Context, exit::CliError, output, units};
 use clap::{Args, Subcommand};
 use directory::{Directory, Stage, is_same_cluster};
 use imprint_client::v1;
+use imprint_node_base::support::suggest::suggest;
 use imprint_node_state::controller::mirrors::matches;
-use imprint_node_state::support::suggest::suggest;
 use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]

@@ -21,8 +21,8 @@ use crate::cli::{
 };
 use clap::Args;
 use imprint_client::{Security, v1};
-use imprint_node_state::support::suggest::suggest;
-use imprint_node_state::{config::keys, support::private_file};
+use imprint_node_base::support::suggest::suggest;
+use imprint_node_base::{config::keys, support::private_file};
 use serde_json::json;
 use std::{
     collections::BTreeMap,

@@ -3,7 +3,8 @@
 use super::directory::Directory;
 use crate::cli::{backup::export_schemas, exit::CliError, output, schema::import_entries};
 use imprint_client::{Client, v1};
-use imprint_node_state::{schemas::READONLY, support::btree};
+use imprint_node_base::support::btree;
+use imprint_node_state::schemas::READONLY;
 use std::collections::BTreeMap;
 
 type Export = v1::ExportSchemasResponse;

@@ -2,11 +2,11 @@
 
 use super::audit;
 use crate::{
-    core::Hosted,
     failure::{Failure, Reason},
     listener::kafka::{Call, errors, partitions::epoch},
     request::CallContext,
 };
+use imprint_node_core::Hosted;
 use kafka_protocol::{
     ResponseError,
     messages::{

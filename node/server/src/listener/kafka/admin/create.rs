@@ -8,11 +8,11 @@ use crate::{
         TopicRecord,
         assignment::{self, Assignments},
     },
-    core::ask_each,
     failure::Failure,
     listener::kafka::{Call, topic_ids},
     request::CallContext,
 };
+use imprint_node_core::ask_each;
 use imprint_proto::v1;
 use kafka_protocol::{
     ResponseError,

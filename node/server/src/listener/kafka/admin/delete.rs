@@ -3,10 +3,10 @@
 use super::{outcome, topics::context_for};
 use crate::{
     access::Resource,
-    core::ask_each,
     listener::kafka::{Call, errors::Outcome, topic_ids},
     request::CallContext,
 };
+use imprint_node_core::ask_each;
 use imprint_proto::v1;
 use kafka_protocol::{
     ResponseError,

@@ -3,11 +3,11 @@
 use crate::{
     access::Resource,
     controller::TopicRecord,
-    core::{all_partitions, ask_each},
     listener::kafka::{Call, cluster, topic_ids},
     request::CallContext,
     support::btree,
 };
+use imprint_node_core::{all_partitions, ask_each};
 use kafka_protocol::{
     ResponseError,
     messages::{

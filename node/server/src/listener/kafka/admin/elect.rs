@@ -3,10 +3,10 @@
 use super::{audit, context_for, outcome, user_partition};
 use crate::{
     access::{Resource, Right},
-    core::all_partitions,
     failure::Failure,
     listener::kafka::{Call, errors},
 };
+use imprint_node_core::all_partitions;
 use kafka_protocol::{
     ResponseError,
     messages::{

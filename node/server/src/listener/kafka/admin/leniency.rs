@@ -1,7 +1,8 @@
 //! Logical version 3 ignored some topic configs, whatever a request said of them. Programs that rely on that keep working until the
 //! feature `strict-kafka-configs` is on.
 
-use crate::{core::Core, failure::Failure, version::STRICT_KAFKA_CONFIGS};
+use crate::{failure::Failure, version::STRICT_KAFKA_CONFIGS};
+use imprint_node_core::Core;
 use std::sync::Once;
 
 const ONCE_IGNORED: [&str; 24] = [

@@ -3,10 +3,10 @@
 use super::user_partition;
 use crate::{
     access::{Resource, Right},
-    core::all_partitions,
     listener::kafka::{Call, errors},
     support::btree,
 };
+use imprint_node_core::all_partitions;
 use kafka_protocol::{
     ResponseError,
     messages::{

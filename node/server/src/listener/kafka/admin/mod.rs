@@ -31,12 +31,12 @@ use super::{Call, errors};
 use crate::{
     access::Principal,
     controller::{ControllerState, assignment, is_internal},
-    core::{
-        Found,
-        access::{Action, Need, Rule},
-        partition_in,
-    },
     failure::{Failure, Reason},
+};
+use imprint_node_core::{
+    Found,
+    access::{Action, Need, Rule},
+    partition_in,
 };
 use kafka_protocol::messages::BrokerId;
 use topics::context_for;

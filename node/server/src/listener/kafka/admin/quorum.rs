@@ -4,12 +4,12 @@ use crate::{
     access::{Resource, Right},
     config::HostPort,
     controller::{ControllerState, NodeRecord},
-    core::operations::elections::Quorum,
     listener::kafka::{
         Call, errors,
         partitions::{broker_id, epoch},
     },
 };
+use imprint_node_core::operations::elections::Quorum;
 use imprint_proto::ids::NodeId;
 use kafka_protocol::{
     ResponseError,

@@ -4,11 +4,11 @@ use super::{audit, context_for, node_ids, outcome, user_partition};
 use crate::{
     access::{Resource, Right},
     controller::{ControllerState, placement::nodes_of},
-    core::{Found, all_partitions, membership::reassign::Reassignment},
     failure::{Failure, Reason, Subreason},
     listener::kafka::{Call, errors, partitions::broker_id},
     support::btree,
 };
+use imprint_node_core::{Found, all_partitions, membership::reassign::Reassignment};
 use imprint_proto::{ids::NodeId, v1};
 use kafka_protocol::{
     ResponseError,

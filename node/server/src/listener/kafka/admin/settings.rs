@@ -17,10 +17,10 @@ use crate::{
             TopicSettings,
         },
     },
-    core::Core,
     failure::Failure,
     version::{self, COMPACTION_SETTINGS, KAFKA_CONFIGS, PACKED_BATCHES, TIERING},
 };
+use imprint_node_core::Core;
 use kafka_protocol::messages::{
     create_topics_request::CreatableTopicConfig, create_topics_response::CreatableTopicConfigs,
 };

@@ -8,12 +8,12 @@ use crate::{
         classic::{ClassicCommand, ClassicOffset, DeleteOffsets},
     },
     controller::ControllerState,
-    core::coordinator::OffsetResults,
     failure::{Failure, Reason, Subreason},
     listener::kafka::{Call, admin::audit},
     request::CallContext,
     support::btree,
 };
+use imprint_node_core::coordinator::OffsetResults;
 use imprint_proto::limits::MAX_TOPIC_NAME_BYTES;
 use kafka_protocol::{
     ResponseError,

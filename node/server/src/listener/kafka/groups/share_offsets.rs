@@ -5,7 +5,6 @@ use crate::{
     access::{Resource, Right},
     consumer_groups::GroupsState,
     controller::TopicRecord,
-    core::{Found, queues::QueueDetail},
     failure::{Failure, Reason},
     listener::kafka::{
         Call,
@@ -17,6 +16,7 @@ use crate::{
     request::CallContext,
     support::btree,
 };
+use imprint_node_core::{Found, queues::QueueDetail};
 use imprint_proto::kafka::share_offsets::WithLags;
 use kafka_protocol::messages::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, DeleteShareGroupOffsetsRequest,

@@ -7,10 +7,6 @@ use super::{
 };
 use crate::{
     access::Right,
-    core::{
-        Form, Found,
-        queues::{Delivery, QueueFetch, QueueRequest},
-    },
     failure::Failure,
     listener::kafka::{
         Call,
@@ -21,6 +17,10 @@ use crate::{
         topic_ids::{self, TopicRef},
     },
     queues::Ack,
+};
+use imprint_node_core::{
+    Form, Found,
+    queues::{Delivery, QueueFetch, QueueRequest},
 };
 use kafka_protocol::{ResponseError, messages::share_fetch_response::AcquiredRecords};
 use std::{collections::BTreeMap, time::Duration};

@@ -22,11 +22,11 @@ use super::{
 };
 use crate::{
     access::{Resource, Right},
-    core::access::Direction,
     failure::Failure,
 };
 use acks::Parser;
 use exchange::{Answer, Answers, Wanted, exchange};
+use imprint_node_core::access::Direction;
 use imprint_proto::kafka::share::V2;
 use kafka_protocol::{
     ResponseError,

@@ -7,11 +7,11 @@
 use super::PartitionId;
 use crate::{
     config::keys,
-    core::{Core, Found},
     listener::kafka::{Call, Connection, fetch_sessions::successor},
     permits::{Budget, Permit},
     request::CallContext,
 };
+use imprint_node_core::{Core, Found};
 use imprint_proto::kafka::requests::MAX_ELEMENTS;
 use kafka_protocol::ResponseError;
 use parking_lot::Mutex;

@@ -11,7 +11,6 @@ use crate::{
         protection,
         settings::{Change, PARTITIONER, PROTECTED, Settings, with_units},
     },
-    core::configs::GroupConfigs,
     failure::Failure,
     listener::kafka::{
         Call,
@@ -25,6 +24,7 @@ use crate::{
     support::btree,
     version::KAFKA_PARITY,
 };
+use imprint_node_core::configs::GroupConfigs;
 use imprint_proto::v1;
 use kafka_protocol::messages::{
     AlterConfigsRequest, AlterConfigsResponse, IncrementalAlterConfigsRequest,

@@ -5,14 +5,14 @@ use crate::{
     config::keys,
     consumer_groups::GROUPS_PARTITIONS,
     controller::configs::{BROKER, Changes, Definition, GROUP, TOPIC},
-    core::{
-        Core,
-        configs::GroupConfigs,
-        coordinator::{MAX_METADATA_BYTES, SESSION_MS},
-    },
     failure::Failure,
     listener::kafka::admin::settings::Translation,
     transactions,
+};
+use imprint_node_core::{
+    Core,
+    configs::GroupConfigs,
+    coordinator::{MAX_METADATA_BYTES, SESSION_MS},
 };
 
 pub(super) fn known(name: &str) -> Result<&'static Definition, Failure> {

@@ -7,9 +7,9 @@ use crate::{
         cluster_settings,
         configs::{BROKER, Definition},
     },
-    core::Core,
     failure::Failure,
 };
+use imprint_node_core::Core;
 
 /// Kafka's name of each, with its key.
 pub(super) fn all() -> impl Iterator<Item = (&'static str, &'static Key)> {

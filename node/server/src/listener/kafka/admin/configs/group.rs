@@ -4,12 +4,12 @@ use super::{Config, Source};
 use crate::{
     config::keys,
     controller::configs::{Definition, GROUP, SESSION_TIMEOUT, Values},
-    core::{Core, configs::GroupConfigs},
     failure::Failure,
 };
+use imprint_node_core::{Core, configs::GroupConfigs};
 use std::time::Duration;
 
-pub(super) use crate::core::coordinator::any_group as check_name;
+pub(super) use imprint_node_core::coordinator::any_group as check_name;
 
 /// Refuses a number outside the range that this node allows for the config.
 pub(super) fn check_range(core: &Core, config: &Definition, value: &str) -> Result<(), Failure> {

@@ -6,11 +6,11 @@ use super::{
     broker,
 };
 use crate::{
-    core::Core,
     failure::{Failure, Reason},
     listener::kafka::{Call, admin::audit},
     logging::levels::{self, LOGGERS, Levels, ROOT},
 };
+use imprint_node_core::Core;
 use kafka_protocol::messages::incremental_alter_configs_request::AlterableConfig;
 use std::collections::BTreeMap;
 use tracing::level_filters::LevelFilter;

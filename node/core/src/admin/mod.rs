@@ -1,0 +1,68 @@
+//! Administration of topics: create, change, delete, describe, trim, compact and verify.
+
+mod compact;
+mod compression;
+mod create;
+mod deletions;
+mod describe;
+mod dry_run;
+mod give_up;
+pub(crate) mod hashing;
+mod history;
+mod kafka_counts;
+pub(crate) mod objects;
+mod partitions;
+mod polled;
+mod sizes;
+mod tiering;
+mod topics;
+mod trim;
+pub(crate) mod verification;
+mod verify;
+
+pub(super) use topics::to_wire;
+
+use super::{Base, control::Control, local::LocalNode, routing::Router};
+use imprint_node_state::{compaction::Board, disk_space::RoomBoard, retention::RetentionState};
+use imprint_raft::seams::{Clock, Entropy};
+use polled::Polled;
+use std::sync::Arc;
+
+/// Serves administrative requests about topics.
+pub(crate) struct Admin {
+    node: Arc<LocalNode>,
+    router: Arc<Router>,
+    control: Arc<Control>,
+    retention: Arc<RetentionState>,
+    compaction: Arc<Board>,
+    room: Arc<RoomBoard>,
+    clock: Arc<dyn Clock>,
+    entropy: Arc<dyn Entropy>,
+    verifications: verification::Verifications,
+    hashings: hashing::Hashings,
+    object_checks: objects::ObjectChecks,
+    purged: objects::PurgedPartitions,
+}
+
+impl Admin {
+    pub(super) fn new(
+        base: &Base<'_>,
+        retention: &Arc<RetentionState>,
+        compaction: &Arc<Board>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::clone(base.node),
+            router: Arc::clone(base.router),
+            control: Arc::clone(base.control),
+            retention: Arc::clone(retention),
+            compaction: Arc::clone(compaction),
+            room: Arc::clone(&base.parts.room),
+            clock: Arc::clone(&base.parts.clock),
+            entropy: Arc::clone(&base.parts.entropy),
+            verifications: Polled::new(verification::MAX_VERIFICATIONS, base.node.stopping()),
+            hashings: Polled::new(hashing::MAX_HASHINGS, base.node.stopping()),
+            object_checks: Polled::new(objects::MAX_OBJECT_CHECKS, base.node.stopping()),
+            purged: Default::default(),
+        })
+    }
+}

@@ -1,0 +1,124 @@
+//! Warns of the queues that retention is about to overtake, of those that stand still, and of those that keep exhausted messages,
+//! among those that this node coordinates.
+
+use super::{Health, mirrors::summarize};
+use crate::{
+    CONTROLLER,
+    coordinator::place_in,
+    queues::waits::{SHORT_RETENTION, named_topics},
+};
+use imprint_node_base::{config::keys, failure::Subreason, support::suggest::suggest};
+use imprint_node_state::{
+    controller::{QUEUES_TOPIC, configs::DEAD_LETTER_TOPIC},
+    queues::{Kept, QueuesState, Span},
+};
+use std::{collections::BTreeSet, sync::Arc};
+
+impl Health {
+    pub(crate) fn queue_warning(&self) -> Option<String> {
+        let (mut risks, mut sources) = (BTreeSet::new(), BTreeSet::new());
+        let controller = self.node.controller();
+        let configs = &controller.sections.configs.groups;
+        for log in self.local_partitions(QUEUES_TOPIC) {
+            if self.node.led_replica(log).is_none() {
+                continue;
+            }
+            let shard = self.shards.hosted.of::<QueuesState>(log);
+            for ((group, _), outlook) in shard.outlooks.lock().iter() {
+                risks.extend(outlook.risk.map(|risk| (group.clone(), risk.to_owned())));
+            }
+            let unwritten = shard.dead_letter_errors.lock().clone();
+            shard.read(|state| {
+                let queues = state.queues();
+                for (group, _, queue) in queues.filter(|(group, ..)| configs.contains_key(*group)) {
+                    sources.insert((group.to_owned(), queue.topic.clone()));
+                }
+                risks.extend(self.kept_warnings(state));
+                for (group, id) in unwritten.keys() {
+                    if let Some(queue) = state.queue(group, *id)
+                        && queue.spans.iter().any(Span::is_dead_letter)
+                    {
+                        let effect = match queue.is_ordered {
+                            true => "block their keys",
+                            false => "count towards --max-in-flight",
+                        };
+                        let risk = format!(
+                            "in partition {}, dead letters cannot be written, and {effect}; `imprint group describe` says why",
+                            queue.partition
+                        );
+                        risks.insert((group.clone(), risk));
+                    }
+                }
+                for ((group, id), report) in shard.blockages.lock().iter() {
+                    if let Some(queue) = state.queue(group, *id)
+                        && let Some(stall) = report.current(queue).stall(queue)
+                    {
+                        let index = queue.partition;
+                        risks.insert((group.clone(), format!("in partition {index}, {stall}")));
+                    }
+                }
+            });
+        }
+        // A queue that no worker has begun has no outlook, and the cluster's first has no coordinator either.
+        let places = controller.topics.get(QUEUES_TOPIC);
+        let coordinates = |group: &str| {
+            let log = places.map_or(CONTROLLER, |all| place_in(Arc::clone(all), group).group());
+            self.node.led_replica(log).is_some()
+        };
+        for (group, own) in configs {
+            let Some(target) = own
+                .get(DEAD_LETTER_TOPIC.name)
+                .filter(|_| coordinates(group))
+            else {
+                continue;
+            };
+            let read = sources.range((group.clone(), String::new())..);
+            let read =
+                read.map_while(|(own, topic)| (own == group).then_some(Some(topic.as_str())));
+            let check = |source| self.node.check_directors(own, source, target);
+            let refusal = read.chain([None]).try_for_each(check).err();
+            if let Some(Subreason::PermissionDenied | Subreason::Unauthenticated) =
+                refusal.and_then(|it| it.subreason())
+            {
+                let risk = "dead letters cannot be written, since whoever set their topic lacks a right; grant it, or repeat \
+                            `imprint group configure --dead-letter` as another user";
+                risks.insert((group.clone(), risk.to_owned()));
+            }
+        }
+        for (group, topic) in named_topics(&controller) {
+            if coordinates(group)
+                && let Some(topic) = controller.topics.get(topic)
+                && self.node.short_retention(group, topic).is_some()
+            {
+                risks.insert((group.to_owned(), SHORT_RETENTION.to_owned()));
+            }
+        }
+        summarize(
+            risks
+                .iter()
+                .map(|(group, risk)| format!("queue {group:?}: {risk}")),
+        )
+    }
+
+    /// Each with its group.
+    fn kept_warnings(&self, state: &QueuesState) -> Vec<(String, String)> {
+        let limit = Kept::max_bytes(self.node.settings.get(keys::QUEUES_MAX_STATE_BYTES));
+        let full = match state.kept_bytes() >= limit {
+            true => "; no more can be kept, so further ones are delivered again and again",
+            false => "",
+        };
+        let groups = state.record().groups.iter();
+        let warnings = groups.filter_map(|(name, group)| {
+            let queues = group.queues.values();
+            let count: u64 = queues.map(|it| it.kept.resting.count(0..u64::MAX)).sum();
+            (count > 0).then(|| {
+                let retry = suggest("group retry").arg(name).to_string();
+                let warning = format!(
+                    "{count} message(s) are kept after too many failed deliveries{full}; `{retry}` delivers them again"
+                );
+                (name.clone(), warning)
+            })
+        });
+        warnings.collect()
+    }
+}

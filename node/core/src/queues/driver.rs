@@ -1,0 +1,229 @@
+//! A coordinator's background work: it ends locks and pauses, has dead letters written, brings retried messages back, and compares
+//! its queues with their logs.
+
+use super::{Coordinator, Queues, partition_of_queue};
+use crate::{Found, ask_each};
+use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
+use imprint_node_base::{failure::Failure, request::CallContext, support::btree};
+use imprint_node_state::{
+    queues::{
+        DeleteQueue, ExpireLocks, Outlook, QueueChange, QueueEdit, QueuesState, RetryKept, Span,
+        TrimQueue,
+    },
+    replicated::StateMachine,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    time::Duration,
+};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, sleep, sleep_until},
+};
+
+/// The deadline of one attempt, and the pause after a failed one.
+pub(super) const ATTEMPT: Duration = Duration::from_secs(5);
+const BACKOFF: Duration = Duration::from_millis(500);
+const SURVEY_EVERY: Duration = Duration::from_secs(5);
+/// Queues whose dead letters are in memory at a time.
+const DEAD_LETTER_WRITERS: usize = 4;
+
+/// Runs until the node stops. Nothing happens before the cluster's first queue.
+pub(crate) async fn run(queues: &Queues) {
+    let driver = &Driver {
+        queues,
+        writers: Semaphore::new(DEAD_LETTER_WRITERS),
+    };
+    queues
+        .host
+        .drive(|coordinator| lead(driver, coordinator))
+        .await;
+}
+
+struct Driver<'a> {
+    queues: &'a Queues,
+    writers: Semaphore,
+}
+
+/// With a queue's group and partition id.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Job {
+    Expire(String, u64),
+    DeadLetters(String, u64),
+    Retry(String, u64),
+    Survey,
+}
+
+/// Returns when this node no longer leads.
+async fn lead(driver: &Driver<'_>, coordinator: Coordinator) {
+    let queues = driver.queues;
+    let (mut jobs, mut running) = (FuturesUnordered::new(), BTreeSet::new());
+    while let Some(current) = queues.host.renew(&coordinator) {
+        for job in due(queues, &current) {
+            if running.insert(job.clone()) {
+                jobs.push(work(driver, &coordinator, job).boxed());
+            }
+        }
+        let tick = Instant::now() + QueuesState::TICK;
+        loop {
+            tokio::select! {
+                biased;
+                () = sleep_until(tick) => break,
+                Some(done) = jobs.next() => { running.remove(&done); }
+            }
+        }
+    }
+}
+
+fn due(queues: &Queues, coordinator: &Coordinator) -> Vec<Job> {
+    let (now_us, mut due) = (queues.now_us(coordinator), vec![Job::Survey]);
+    coordinator.shard.read(|state| {
+        for (group, id, queue) in state.active() {
+            if queue.spans.iter().any(|span| span.has_expired(now_us)) {
+                due.push(Job::Expire(group.to_owned(), id));
+            }
+            if queue.spans.iter().any(Span::is_dead_letter) {
+                due.push(Job::DeadLetters(group.to_owned(), id));
+            }
+            if !queue.kept.retried.is_empty() && queue.next_portion(&queues.rules(group)).is_some()
+            {
+                due.push(Job::Retry(group.to_owned(), id));
+            }
+        }
+    });
+    due
+}
+
+async fn work(driver: &Driver<'_>, coordinator: &Coordinator, job: Job) -> Job {
+    let queues = driver.queues;
+    if job == Job::Survey {
+        sleep(SURVEY_EVERY).await;
+    }
+    let Some(coordinator) = &queues.host.renew(coordinator) else {
+        return job;
+    };
+    let result = match &job {
+        Job::Expire(group, id) => {
+            let change = QueueChange::Expire(ExpireLocks {});
+            queues.change_here(coordinator, group, *id, change).await
+        }
+        Job::DeadLetters(group, id) => {
+            let _writer = driver.writers.acquire().await;
+            queues.write_dead_letters(coordinator, group, *id).await
+        }
+        Job::Retry(group, id) => {
+            let change = QueueChange::Retry(RetryKept { begins: false });
+            queues.change_here(coordinator, group, *id, change).await
+        }
+        Job::Survey => survey(queues, coordinator).await,
+    };
+    if let Err(failure) = result {
+        tracing::debug!(%failure, "a queue coordinator's work failed and is repeated");
+        sleep(BACKOFF).await;
+    }
+    job
+}
+
+/// A group and a partition id.
+type QueueKey = (String, u64);
+
+/// Deletes the queues of deleted topics, renews the outlooks of the others, and counts what their logs have removed.
+async fn survey(queues: &Queues, coordinator: &Coordinator) -> Result<(), Failure> {
+    let (controller, shard) = (queues.node.controller(), &coordinator.shard);
+    let (mut changes, mut live) = (Vec::new(), Vec::new());
+    shard.read(|state| {
+        for (group, id, queue) in state.queues() {
+            let key = (group.to_owned(), id);
+            match partition_of_queue(&controller, id, queue) {
+                Some(found) => live.push((key, found, queue.first_needed()..queue.end())),
+                // A higher id is of a topic that this node has not heard of yet.
+                None if id < controller.next_partition_id() => {
+                    changes.push((key, QueueChange::Delete(DeleteQueue::ANY)))
+                }
+                None => {}
+            }
+        }
+        let mut errors = shard.dead_letter_errors.lock();
+        errors.retain(|(group, id), _| state.queue(group, *id).is_some());
+        let mut blockages = shard.blockages.lock();
+        blockages.retain(|(group, id), _| state.queue(group, *id).is_some());
+    });
+    let outlooks = outlooks(queues, coordinator, live).await;
+    if queues.has_delays() {
+        let controller = queues.node.controller();
+        let is_mirror = |name: &str| {
+            let topic = controller.topics.get(name);
+            topic.is_some_and(|topic| controller.sections.mirrors.unpromoted(topic).is_some())
+        };
+        shard.read(|state| {
+            for (key, outlook) in &outlooks {
+                let (queue, log_start) = (state.queue(&key.0, key.1), outlook.log.start);
+                if queue.is_some_and(|queue| {
+                    !(queue.is_copy() && is_mirror(&queue.topic))
+                        && queue.overtaken(log_start) + queue.kept.count(0..log_start) > 0
+                }) {
+                    changes.push((key.clone(), QueueChange::Trim(TrimQueue { log_start })));
+                }
+            }
+        });
+    }
+    *shard.outlooks.lock() = outlooks;
+    let mut commits = Vec::new();
+    for ((group, id), change) in &changes {
+        commits.push(queues.change_here(coordinator, group, *id, change.clone()));
+    }
+    ask_each(commits).await.into_iter().collect()
+}
+
+/// `live` has each queue's partition and window. Leaves out the queues whose log is unavailable.
+async fn outlooks(
+    queues: &Queues,
+    coordinator: &Coordinator,
+    live: Vec<(QueueKey, Found, Range<u64>)>,
+) -> BTreeMap<QueueKey, Outlook> {
+    let (context, mut remote) = (&CallContext::node(ATTEMPT), BTreeMap::new());
+    for ((_, id), found, _) in &live {
+        if queues.node.replica(found.group()).is_none() {
+            remote.insert(*id, found.clone());
+        }
+    }
+    let logs = ask_each(
+        remote
+            .values()
+            .map(|found| queues.log_at_leader(found, context)),
+    )
+    .await;
+    let remote = btree::map(remote.into_keys().zip(logs));
+    let (context, mut asks) = (&CallContext::node(ATTEMPT), Vec::new());
+    for (key, found, window) in live {
+        let Some(log) = queues.local_log(&found).or_else(|| *remote.get(&key.1)?) else {
+            continue;
+        };
+        let earlier = coordinator.shard.outlooks.lock().get(&key).copied();
+        let known = Outlook {
+            log,
+            ..earlier.unwrap_or_default()
+        };
+        asks.push(async move {
+            let outlook = Box::pin(queues.outlook(&key.0, &found, window, known, context)).await;
+            (key, outlook)
+        });
+    }
+    btree::map(ask_each(asks).await)
+}
+
+impl Queues {
+    pub(super) async fn change_here(
+        &self,
+        coordinator: &Coordinator,
+        group: &str,
+        partition_id: u64,
+        change: QueueChange,
+    ) -> Result<(), Failure> {
+        let command = self.command(group, vec![QueueEdit::of(partition_id, change)]);
+        self.commit_here(coordinator, command, &CallContext::node(ATTEMPT))
+            .await
+            .map(drop)
+    }
+}

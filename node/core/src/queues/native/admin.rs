@@ -1,0 +1,249 @@
+//! Describes and resets a queue, and retries its messages.
+
+use super::Queues;
+use crate::{
+    ask_each,
+    coordinator::{Seek, Target},
+    queues::{QueueDetail, QueueStatus, status::Blocker},
+};
+use imprint_node_base::{
+    access::{Resource, Right},
+    failure::{Failure, Reason},
+    request::CallContext,
+    support::btree,
+    version::QUEUE_RETRIES,
+};
+use imprint_node_state::queues::{EndPauses, Phase, QueueChange, QueueEdit, RetryKept, TrimQueue};
+use imprint_proto::v1;
+use std::collections::BTreeMap;
+
+impl Queues {
+    pub(crate) async fn describe_queue(
+        &self,
+        request: v1::DescribeQueueRequest,
+        context: &CallContext,
+    ) -> Result<v1::QueueDescription, Failure> {
+        let name = request.group;
+        let group = self.existing_queue(&name, context).await?;
+        let unread = group.partitions.into_iter().map(|one| v1::QueuePartition {
+            topic: one.topic,
+            partition: one.partition,
+            ..Default::default()
+        });
+        let mut read = self
+            .describe_queues(&name, QueueDetail::Outlook, context)
+            .await?;
+        let warning = self.unconfigured_order(&name, read.iter());
+        if let Some(first) = read.iter_mut().find(|one| one.is_ordered) {
+            first.warnings.extend(warning);
+        }
+        let mut partitions = BTreeMap::new();
+        for one in unread.chain(read.into_iter().map(partition)) {
+            partitions.insert((one.topic.clone(), one.partition), one);
+        }
+        let access = &self.node.access;
+        let shows_settings = access.may(context, Right::DescribeConfigs, Resource::Group(&name));
+        Ok(v1::QueueDescription {
+            coordinator_node: group.coordinator_node,
+            members: group.members,
+            partitions: partitions.into_values().collect(),
+            settings: shows_settings.then(|| self.queue_settings(&name)),
+            group: name,
+        })
+    }
+
+    pub(crate) async fn reset_queue(
+        &self,
+        request: v1::ResetQueueRequest,
+        context: &CallContext,
+    ) -> Result<v1::SeekGroupResponse, Failure> {
+        let v1::ResetQueueRequest { group, topic, .. } = &request;
+        let target = Target::of(request.to, request.shift)?;
+        self.find_queue(group, context).await?;
+        let partitions = self
+            .router
+            .chosen_partitions(topic, &request.partitions, context)
+            .await?;
+        let before = self
+            .describe_queues(group, QueueDetail::Backlog, context)
+            .await?
+            .into_iter();
+        let before = before.filter(|one| one.topic == *topic);
+        let before = btree::map(before.map(|one| (one.partition, one)));
+        let seek = Seek::new(target, request.by_record_time, request.dry_run, context);
+        let places = Vec::from_iter(partitions.iter().map(|found| {
+            let (before, seek) = (before.get(&found.index), &seek);
+            async move {
+                // They lie before the offset from which a shift counts.
+                if let (Target::Shift(_), Some(kept @ 1..)) = (target, before.map(|one| one.kept)) {
+                    let problem = format!(
+                        "that would drop {kept} kept message(s): retry them first, or name a position"
+                    );
+                    return Err(Failure::invalid("shift", problem));
+                }
+                let present = before.map(|one| one.start_offset);
+                self.groups.seek_place(found, present, seek).await
+            }
+        }));
+        let places = ask_each(places).await;
+        let (mut results, mut offsets) = (Vec::new(), Vec::new());
+        for (found, place) in partitions.into_iter().zip(places) {
+            let mut result = v1::SeekResult {
+                topic: topic.clone(),
+                partition: found.index,
+                previous_offset: before.get(&found.index).map(|one| one.start_offset),
+                ..Default::default()
+            };
+            match place {
+                Ok(place) => {
+                    place.fill(&mut result);
+                    let effect = before
+                        .get(&found.index)
+                        .map(|one| one.effect_of_reset(place.offset));
+                    (result.replayed, result.skipped) = effect.unzip();
+                    offsets.push((found, place.offset));
+                }
+                Err(failure) => {
+                    (result.reason, result.error) =
+                        (failure.reason_name().to_owned(), failure.message)
+                }
+            }
+            results.push(result);
+        }
+        if !offsets.is_empty() && !request.dry_run {
+            self.groups.make_share_group(group, context).await?;
+            self.set_queue_offsets(group, &offsets, context).await?;
+        }
+        Ok(v1::SeekGroupResponse { results })
+    }
+
+    /// Passes over the topics that the caller may not describe, as a description does.
+    pub(crate) async fn retry_queue(
+        &self,
+        request: v1::RetryQueueRequest,
+        context: &CallContext,
+    ) -> Result<v1::RetryQueueResponse, Failure> {
+        let v1::RetryQueueRequest {
+            group,
+            topic,
+            partitions,
+        } = &request;
+        if !topic.is_empty() {
+            self.router
+                .chosen_partitions(topic, partitions, context)
+                .await?;
+        } else if !partitions.is_empty() {
+            return Err(Failure::invalid("partitions", "needs a topic"));
+        }
+        self.control.need_feature(QUEUE_RETRIES, context).await?;
+        self.existing_queue(group, context).await?;
+        let (indexes, mut chosen, mut messages) = (btree::set(partitions), Vec::new(), 0);
+        let (mut retries, mut kept) = (Vec::new(), 0);
+        for one in self
+            .describe_queues(group, QueueDetail::Backlog, context)
+            .await?
+        {
+            if one.waiting + one.kept > 0
+                && (topic.is_empty() || one.topic == *topic)
+                && (indexes.is_empty() || indexes.contains(&one.partition))
+            {
+                self.authorize(context, Right::Read, Resource::Topic(&one.topic))?;
+                let found = self.router.find(&one.topic, one.partition, context).await?;
+                let (log_start, id) = (one.log_start, found.group().0);
+                let retry = RetryKept { begins: true };
+                // What the log no longer has is counted as dropped first.
+                let changes = [
+                    QueueChange::Trim(TrimQueue { log_start }),
+                    QueueChange::Retry(retry),
+                ];
+                if one.kept > 0 {
+                    retries.extend(changes.map(|change| QueueEdit::of(id, change)));
+                }
+                chosen.push(found);
+                messages += one.waiting + one.kept;
+                kept += one.kept;
+            }
+        }
+        let change = QueueChange::EndPauses(EndPauses {});
+        self.change_each(group, Some(&chosen), change, context)
+            .await?;
+        if let Some(place) = self.place(group, context).await? {
+            self.edit(&place, group, &retries, context).await?;
+        }
+        Ok(v1::RetryQueueResponse { messages, kept })
+    }
+
+    async fn existing_queue(
+        &self,
+        name: &str,
+        context: &CallContext,
+    ) -> Result<v1::GroupDescription, Failure> {
+        let missing = || Failure::new(Reason::GroupNotFound, format!("there is no queue {name:?}"));
+        self.find_queue(name, context).await?.ok_or_else(missing)
+    }
+
+    /// `None` if no group has that name. A consumer group is refused.
+    pub(super) async fn find_queue(
+        &self,
+        name: &str,
+        context: &CallContext,
+    ) -> Result<Option<v1::GroupDescription>, Failure> {
+        let request = v1::DescribeGroupRequest {
+            group: name.to_owned(),
+        };
+        match self.groups.visible_group(request, context).await {
+            Ok(group) if group.queue => Ok(Some(group)),
+            Ok(_) => Err(Failure::new(
+                Reason::GroupNotFound,
+                format!("{name:?} is a consumer group, not a queue"),
+            )),
+            Err(failure) if failure.reason == Reason::GroupNotFound => Ok(None),
+            Err(failure) => Err(failure),
+        }
+    }
+}
+
+fn partition(status: QueueStatus) -> v1::QueuePartition {
+    let retried = status.kept_offsets.retried.first();
+    v1::QueuePartition {
+        topic: status.topic,
+        partition: status.partition,
+        start_offset: Some(status.start_offset.min(retried.unwrap_or(u64::MAX))),
+        kept: status.kept,
+        first_kept_offset: status.kept_offsets.resting.first(),
+        end_offset: status.end_offset,
+        backlog: status.backlog,
+        in_flight: status.in_flight,
+        awaiting_redelivery: status.awaiting_redelivery,
+        redeliveries: status.redeliveries,
+        accepted: status.accepted,
+        rejected: status.rejected,
+        exhausted: status.exhausted,
+        dropped: status.dropped,
+        waiting: status.waiting,
+        delayed: status.delayed,
+        next_due_ms: status.next_due.map(|time| time.as_millis() as u64),
+        trimmed: status.trimmed.saturating_add(status.overtaken),
+        warnings: status.warnings,
+        dead_letters_pending: status.dead_letters_pending,
+        dead_letter_error: status.dead_letter_error.unwrap_or_default(),
+        ordered: status.is_ordered,
+        blocked: status.blocked,
+        blockers: status.blockers.iter().filter_map(blocker).collect(),
+    }
+}
+
+fn blocker(blocker: &Blocker) -> Option<v1::QueueBlocker> {
+    let state = match blocker.phase {
+        Phase::Available => v1::QueueBlockerState::Available,
+        Phase::Held => v1::QueueBlockerState::InFlight,
+        Phase::Waiting => v1::QueueBlockerState::Waiting,
+        Phase::Rejected | Phase::Exhausted => v1::QueueBlockerState::DeadLetterPending,
+        Phase::Done => return None,
+    };
+    Some(v1::QueueBlocker {
+        offset: blocker.offset,
+        blocked: blocker.blocked,
+        state: state.into(),
+    })
+}

@@ -10,6 +10,7 @@ use crate::{
     source::{Source, SourceError},
 };
 use imprint_client::{Client, Credentials, Dial, Security, Tls, tls::TlsError};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::{collections::BTreeMap, io, sync::Arc};
 
 const KEYS: [&str; 11] = [
@@ -101,11 +102,12 @@ fn parse_servers(list: &str) -> Result<Vec<String>, SourceError> {
 
 /// As RFC 6749, section 2.3.1, asks for a client's id and secret.
 fn urlencoded(text: &str) -> String {
-    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"*-._".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    text.bytes().map(encode).collect()
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'*')
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_');
+    utf8_percent_encode(text, RESERVED).to_string()
 }
 
 /// A source file that has only known keys.

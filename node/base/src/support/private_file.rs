@@ -5,7 +5,7 @@ use rustix::{fs::Mode, process::umask};
 use std::{
     fs::{self, DirBuilder, File},
     io::{self, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
+    os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::Path,
 };
 
@@ -17,24 +17,17 @@ const MAX_BYTES: u64 = 1 << 20;
 
 /// Replaces a file atomically. It has `mode` from its first byte, and new directories are the owner's alone.
 pub fn write(path: &Path, content: &(impl AsRef<[u8]> + ?Sized), mode: u32) -> io::Result<()> {
-    let temporary = path.with_added_extension(format!("{}.tmp", std::process::id()));
     let write = || {
-        if let Some(dir) = path.parent() {
-            DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-        }
-        let mut file = File::options()
-            .write(true)
-            .create_new(true)
-            .mode(mode)
-            .open(&temporary)?;
+        let dir = path.parent().unwrap_or(path);
+        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        let mut file = tempfile::Builder::new()
+            .permissions(fs::Permissions::from_mode(mode))
+            .tempfile_in(dir)?;
         file.write_all(content.as_ref())?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)
+        file.as_file().sync_all()?;
+        file.persist(path).map(drop).map_err(io::Error::from)
     };
-    write().map_err(|error| {
-        let _ = fs::remove_file(&temporary);
-        named(path, &error)
-    })
+    write().map_err(|error| named(path, &error))
 }
 
 /// From now on, what this process creates has none of these permissions either.

@@ -1,19 +1,14 @@
 //! Decodes the text files that operators write: configuration, lists of topics, passwords, tokens and PEM.
 
+use encoding_rs::{Encoding, UTF_8};
 use serde::de::DeserializeOwned;
 use std::io::{self, BufRead};
 
 /// UTF-8, or UTF-16 with a byte order mark, which is what Windows PowerShell writes. The mark is not part of the text.
 pub fn decode(bytes: &[u8]) -> io::Result<String> {
-    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units = rest.chunks(2).map(|pair| pair.try_into().ok().map(unit));
-        String::from_utf16(&units.collect::<Option<Vec<_>>>()?).ok()
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
-    };
+    let (encoding, mark) = Encoding::for_bom(bytes).unwrap_or((UTF_8, 0));
+    let text = encoding.decode_without_bom_handling_and_without_replacement(&bytes[mark..]);
+    let text = text.map(String::from);
     let unknown = "unknown text encoding; save the file as UTF-8";
     text.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, unknown))
 }
@@ -41,15 +36,13 @@ pub fn json<T: DeserializeOwned>(text: &str) -> Result<T, String> {
 
 /// A stream in the encodings of [`decode`], as UTF-8 without a byte order mark. Only UTF-16 is read whole.
 pub fn stream(mut source: impl BufRead + Send + 'static) -> io::Result<Box<dyn BufRead + Send>> {
-    match source.fill_buf()? {
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
-            let mut bytes = Vec::new();
-            source.read_to_end(&mut bytes)?;
-            return Ok(Box::new(io::Cursor::new(decode(&bytes)?)));
-        }
-        [0xef, 0xbb, 0xbf, ..] => source.consume(3),
-        _ => {}
+    let (encoding, mark) = Encoding::for_bom(source.fill_buf()?).unwrap_or((UTF_8, 0));
+    if encoding != UTF_8 {
+        let mut bytes = Vec::new();
+        source.read_to_end(&mut bytes)?;
+        return Ok(Box::new(io::Cursor::new(decode(&bytes)?)));
     }
+    source.consume(mark);
     Ok(Box::new(source))
 }
 

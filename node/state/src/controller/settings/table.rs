@@ -1,6 +1,6 @@
 //! Every topic setting, declared once. Checks, aliases, `imprint topic options` and Kafka's configs follow these rows.
 //!
-//! Numbers come first, sorted by name. [`super::Row`] explains the fields.
+//! [`super::Row`] explains the fields.
 
 use super::{
     Unit,

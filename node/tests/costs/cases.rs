@@ -112,7 +112,15 @@ pub async fn measure(cluster: Cluster, shape: Shape) -> Costs {
         run.start().await;
     }).await;
     run.restart().await;
+    // A node that led after the start has cached what its first retention check read, and it may lead again.
+    for node in [2, 3] {
+        run.cluster.kill(&[node]);
+        run.cluster.start(&[node]).await;
+        run.converge().await;
+    }
+    run.lead_on_node_1().await;
     run.case("failover", Listing, async |run| {
+        run.begin().await;
         run.append(2).await;
         run.cluster.kill(&[1]);
         run.append(1).await;

@@ -203,7 +203,7 @@ impl Route<'_> {
         assert_eq!(refused.unwrap_err().reason(), Some("HISTORY_NOT_LOST"));
         self.run(&format!("backup {vault}"));
         self.run(&format!(
-            "restore {vault} --topic {topic} --as {topic}-copy"
+            "restore {vault} --allow-open --topic {topic} --as {topic}-copy"
         ));
         assert_eq!(self.run(&format!("consume {topic}-copy -e")), "1\n2\n");
 

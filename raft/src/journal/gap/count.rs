@@ -34,12 +34,13 @@ pub(super) struct LostBatches {
 }
 
 impl LostBatches {
-    /// Without `to_byte`, the range ends the file, and its last batch may reach beyond `offsets`.
+    /// Without `to_byte`, the range ends the file, and its last batch may reach beyond `offsets`. A batch ends at `synced_offset`.
     pub fn read(
         file: Option<&dyn DiskFile>,
         offsets: Range<u64>,
         from_byte: u64,
         to_byte: Option<u64>,
+        synced_offset: u64,
     ) -> io::Result<Self> {
         let mut lost = Self {
             offsets,
@@ -51,12 +52,17 @@ impl LostBatches {
         window.skips_unreadable = true;
         match to_byte {
             Some(to) => lost.lengths = lengths_between(&mut window, from_byte..to)?,
-            None => lost.follow_headers(&mut window, from_byte)?,
+            None => lost.follow_headers(&mut window, from_byte, synced_offset)?,
         }
         Ok(lost)
     }
 
-    fn follow_headers(&mut self, window: &mut ReadAheadBuffer<'_>, from: u64) -> io::Result<()> {
+    fn follow_headers(
+        &mut self,
+        window: &mut ReadAheadBuffer<'_>,
+        from: u64,
+        synced_offset: u64,
+    ) -> io::Result<()> {
         let (mut pos, mut offset, mut lengths) = (from, self.offsets.start, Vec::new());
         while offset < self.offsets.end {
             let Ok(prefix) = BatchPrefix::decode_checked(window.get(pos, PREFIX_LEN, 0)?) else {
@@ -68,7 +74,12 @@ impl LostBatches {
                 return Ok(());
             }
             lengths.push(header.batch_length);
-            (pos, offset) = (pos + header.batch_length, prefix.next_offset());
+            pos += header.batch_length;
+            // The damage may be in the span.
+            offset = match offset < synced_offset {
+                true => prefix.next_offset().min(synced_offset),
+                false => prefix.next_offset(),
+            };
         }
         (self.offsets.end, self.bytes, self.lengths) = (offset, Some(pos - from), Some(lengths));
         Ok(())

@@ -139,8 +139,8 @@ impl LogFiles<'_> {
             // No batch follows a hole at the end of the active segment, so only the state log says where it ends.
             let end = hole.to_byte.map_or(segment.end_offset, |_| hole.to_offset);
             let offsets = hole.from_offset..end;
-            let lost =
-                LostBatches::read(remains.file.as_deref(), offsets, hole.from_byte, to_byte)?;
+            let (file, synced) = (remains.file.as_deref(), self.state.marks.synced_offset);
+            let lost = LostBatches::read(file, offsets, hole.from_byte, to_byte, synced)?;
             let first_stamp = digest.map(|digest| digest.first_stamp_us);
             let first_stamp = first_stamp.or(records.first().map(|it| it.first_timestamp_us));
             let last_stamp = digest.map(|digest| digest.last_stamp_us);

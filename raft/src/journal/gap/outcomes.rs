@@ -158,8 +158,11 @@ impl Ledger {
         }
     }
 
+    /// Ignores a fact from before the batches that were added: it says nothing about them.
     pub fn record(&mut self, offset: u64, fact: Fact) {
-        self.facts.entry(offset).or_default().push(fact);
+        if offset >= self.next_offset {
+            self.facts.entry(offset).or_default().push(fact);
+        }
     }
 
     pub fn record_abort(&mut self, abort: AbortedRange) {
@@ -616,8 +619,8 @@ impl Claim {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_table_that_was_saved_within_a_gap_leaves_room_for_a_marker_after_it() {
+    /// Offsets 4..8 are lost, after producer 7 wrote offset 2. Its table was saved at `saved_at`.
+    fn lost_markers(saved_at: u64, open: &[(u64, u64)]) -> Vec<(Range<u64>, MarkerOutcome)> {
         let hole = Hole {
             offsets: 4..8,
             held: 1,
@@ -627,12 +630,20 @@ mod tests {
         };
         let mut ledger = Ledger::new(vec![hole]);
         ledger.add_data(7, 0, 2);
-        ledger.record(6, Fact::Open(BTreeMap::from([(7, 2)])));
+        ledger.next_offset = 3;
+        ledger.record(saved_at, Fact::Open(open.iter().copied().collect()));
         ledger.decide(&|_| None, 1).unwrap();
-        let markers = ledger.holes[0]
-            .markers
-            .iter()
-            .map(|it| (it.offsets.clone(), it.outcome));
-        assert_eq!(Vec::from_iter(markers), [(2..4, MarkerOutcome::Unknown)]);
+        let markers = ledger.holes[0].markers.iter();
+        markers.map(|it| (it.offsets.clone(), it.outcome)).collect()
+    }
+
+    #[test]
+    fn a_table_that_was_saved_within_a_gap_leaves_room_for_a_marker_after_it() {
+        assert_eq!(lost_markers(6, &[(7, 2)]), [(2..4, MarkerOutcome::Unknown)]);
+    }
+
+    #[test]
+    fn a_table_from_before_the_history_files_decides_nothing() {
+        assert_eq!(lost_markers(0, &[]), [(2..4, MarkerOutcome::Unknown)]);
     }
 }

@@ -183,6 +183,10 @@ impl Ledger {
         })
     }
 
+    pub fn was_aborted_by_gap(&self, id: Id) -> bool {
+        self.is_aborted_by_gap(&self.messages[id])
+    }
+
     /// The witness shows a message, which it may have got before a give-up.
     pub fn delivered(&mut self, id: Id, witness: &str) {
         if let Some((transaction, _)) = self.messages[id].transaction {

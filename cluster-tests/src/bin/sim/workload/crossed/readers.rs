@@ -86,7 +86,12 @@ pub(super) async fn read_anywhere(actor: &Actor, has_kafka: bool) {
             .into_iter()
             .flat_map(|it| it.messages)
         {
-            ledger.read(&partition, message, witness);
+            // A replica that has not fetched a gap yet still knows the outcome of the lost marker.
+            let (_, id, is_shown) = message;
+            match is_shown && actor.nodes.len() > 1 && ledger.was_aborted_by_gap(id) {
+                true => ledger.delivered(id, witness),
+                false => ledger.read(&partition, message, witness),
+            }
         }
     }
 }

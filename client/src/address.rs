@@ -1,6 +1,6 @@
 //! Server addresses as users write them, normalized to `host:port`.
 
-use std::net::Ipv6Addr;
+use imprint_proto::address::HostPort;
 use std::sync::Arc;
 use thiserror::Error;
 
@@ -73,23 +73,14 @@ fn parse(given: &str, schemes: &[&str]) -> Option<Arc<str>> {
         }
         Some(_) => return None,
     };
-    let (host, port) = match authority.rsplit_once(':') {
-        Some((host, port)) if !authority.ends_with(']') => (host, port.parse().ok()?),
-        // A bare number is a port without a host.
-        None if authority.bytes().all(|byte| byte.is_ascii_digit()) => return None,
-        _ => (authority, DEFAULT_PORT),
+    // A bare number is a port without a host.
+    let has_port =
+        authority.contains(':') && !authority.ends_with(']') || authority.parse::<u64>().is_ok();
+    let address = match has_port {
+        true => authority.parse::<HostPort>(),
+        false => format!("{authority}:{DEFAULT_PORT}").parse(),
     };
-    (port != 0 && is_host(host)).then(|| format!("{host}:{port}").into())
-}
-
-fn is_host(host: &str) -> bool {
-    match host.strip_prefix('[').and_then(|v6| v6.strip_suffix(']')) {
-        Some(v6) => {
-            let without_zone = v6.split_once('%').map_or(v6, |(address, _)| address);
-            without_zone.parse::<Ipv6Addr>().is_ok()
-        }
-        None => !host.is_empty() && !host.contains(['/', '@', ' ', ':']),
-    }
+    Some(address.ok().filter(|it| it.port != 0)?.to_string().into())
 }
 
 #[cfg(test)]

@@ -110,8 +110,8 @@ fn without_bom(pem: &[u8]) -> &[u8] {
 
 /// The name that the certificate at `host:port` must have.
 pub fn server_name(address: &str) -> io::Result<ServerName<'static>> {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let host = host.trim_matches(['[', ']']);
+    let split = imprint_proto::address::HostPort::split(address);
+    let host = split.as_ref().map_or(address, |it| &it.host);
     let host = host.split_once('%').map_or(host, |(ip, _zone)| ip);
     ServerName::try_from(host.to_owned())
         .map_err(|_| io::Error::other(format!("{host:?} is not a valid host name for TLS")))

@@ -14,6 +14,7 @@
 //!
 //! This crate must not depend on files, sockets, clocks or Raft.
 
+pub mod address;
 pub mod batch;
 pub mod compaction;
 pub mod envelope;

@@ -10,6 +10,7 @@ use crate::{
     source::{Source, SourceError},
 };
 use imprint_client::{Client, Credentials, Dial, Security, Tls, tls::TlsError};
+use imprint_proto::address::HostPort;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::{collections::BTreeMap, io, sync::Arc};
 
@@ -73,20 +74,14 @@ fn parse_servers(list: &str) -> Result<Vec<String>, SourceError> {
         ));
     }
     let is_host = |host: &str| {
-        !host.is_empty()
-            && host
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte))
+        host.bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b".-_:".contains(&byte))
     };
     let server = |given: &str| {
         let address = given.trim();
         let address = address.strip_prefix("PLAINTEXT://").unwrap_or(address);
-        match address.rsplit_once(':') {
-            Some((host, port))
-                if is_host(host) && port.parse::<u16>().is_ok_and(|port| port > 0) =>
-            {
-                Ok(address.to_owned())
-            }
+        match HostPort::split(address) {
+            Some(it) if is_host(&it.host) && it.port > 0 => Ok(address.to_owned()),
             _ if address.contains('@') => {
                 invalid("an address has a user in it; credentials belong in a source file")
             }

@@ -12,6 +12,7 @@ use std::io::{self, BufWriter, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::sync::LazyLock;
 use std::time::Duration;
+use tabwriter::TabWriter;
 
 /// Bytes gathered before a write to stdout.
 const STDOUT_BUFFER_BYTES: usize = 1 << 20;
@@ -73,7 +74,7 @@ pub fn document(
     let text = match format {
         Format::Table => escape::lines(&table()),
         Format::Json => format!("{value:#}\n"),
-        Format::Yaml => yaml(value),
+        Format::Yaml => serde_saphyr::to_string(value).map_err(io::Error::other)?,
     };
     let mut stdout = io::stdout().lock();
     quiet_if_closed(
@@ -107,45 +108,36 @@ pub fn joined(items: impl IntoIterator<Item: ToString>, separator: &str) -> Stri
 /// Columns aligned by their widest cell.
 #[derive(Debug)]
 pub struct Table {
-    rows: Vec<Vec<String>>,
+    /// Tabs separate the cells.
+    text: String,
 }
 
 impl Table {
     pub fn new(headings: &[&str]) -> Table {
         Table {
-            rows: vec![
-                headings
-                    .iter()
-                    .map(|heading| (*heading).to_owned())
-                    .collect(),
-            ],
+            text: headings.join("\t") + "\n",
         }
     }
 
     /// Adds a row, escaping its cells.
     pub fn row(&mut self, cells: impl IntoIterator<Item = String>) {
-        self.rows
-            .push(cells.into_iter().map(|cell| escape::line(&cell)).collect());
+        self.text += &joined(cells.into_iter().map(|cell| escape::line(&cell)), "\t");
+        self.text.push('\n');
     }
 
     /// The text, each line ended by a newline and without spaces before it.
     pub fn render(&self) -> String {
-        let columns = self.rows.iter().map(Vec::len).max().unwrap_or(0);
-        let width = |column: usize| {
-            let cells = self.rows.iter().filter_map(|row| row.get(column));
-            cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
-        };
-        let widths: Vec<usize> = (0..columns).map(width).collect();
-        let mut text = String::new();
-        for row in &self.rows {
-            let mut line = String::new();
-            for (cell, width) in row.iter().zip(&widths) {
-                line.push_str(&format!("{cell:width$}  "));
-            }
-            text.push_str(line.trim_end());
-            text.push('\n');
-        }
-        text
+        let mut aligned = Vec::new();
+        let mut writer = TabWriter::new(&mut aligned).minwidth(0);
+        let written = writer
+            .write_all(self.text.as_bytes())
+            .and_then(|()| writer.flush());
+        written.expect("memory takes every write");
+        let aligned = String::from_utf8_lossy(&aligned);
+        aligned
+            .lines()
+            .flat_map(|line| [line.trim_end(), "\n"])
+            .collect()
     }
 }
 
@@ -171,48 +163,6 @@ pub fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or("-".to_owned(), |value| value.to_string())
 }
 
-/// A JSON value as a YAML document. Strings and keys are written in YAML's double-quoted form, which
-/// JSON's strings are a part of, so that nothing is ever read as another type.
-pub fn yaml(value: &Value) -> String {
-    let mut text = String::new();
-    yaml_node(value, 0, &mut text);
-    text
-}
-
-fn yaml_node(value: &Value, depth: usize, text: &mut String) {
-    let indent = "  ".repeat(depth);
-    match value {
-        Value::Object(fields) if !fields.is_empty() => {
-            for (key, field) in fields {
-                let key = Value::from(key.as_str());
-                text.push_str(&format!("{indent}{key}:"));
-                yaml_below(field, depth, text);
-            }
-        }
-        Value::Array(items) if !items.is_empty() => {
-            for item in items {
-                text.push_str(&format!("{indent}-"));
-                yaml_below(item, depth, text);
-            }
-        }
-        scalar => text.push_str(&format!("{indent}{scalar}\n")),
-    }
-}
-
-fn yaml_below(value: &Value, depth: usize, text: &mut String) {
-    let nested = match value {
-        Value::Object(fields) => !fields.is_empty(),
-        Value::Array(items) => !items.is_empty(),
-        _ => false,
-    };
-    if nested {
-        text.push('\n');
-        yaml_node(value, depth + 1, text);
-    } else {
-        text.push_str(&format!(" {value}\n"));
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -226,10 +176,13 @@ mod tests {
     }
 
     #[test]
-    fn yaml_nests_and_quotes() {
-        let value = json!({ "a": [1, { "b": "no", "c": [] }], "d": null });
-        let expected = "\"a\":\n  - 1\n  -\n    \"b\": \"no\"\n    \"c\": []\n\"d\": null\n";
-        assert_eq!(yaml(&value), expected);
-        assert_eq!(yaml(&json!("x")), "\"x\"\n");
+    fn yaml_quotes_the_texts_that_a_reader_would_take_for_another_type() {
+        for text in ["no", "on", "1e3", "0755", "null", "", "\u{1b}[2J"] {
+            let yaml = serde_saphyr::to_string(&json!({ "a": text })).unwrap();
+            assert!(
+                yaml.starts_with("a: \"") && !yaml.contains('\u{1b}'),
+                "{yaml}"
+            );
+        }
     }
 }

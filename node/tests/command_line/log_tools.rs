@@ -228,11 +228,7 @@ fn small_files_and_foreign_ones() {
         (&"identity".into(), &1.into())
     );
     let shown = run(&["log", "inspect", &file("formation"), "-o", "yaml"]);
-    assert!(
-        stdout(&shown).contains("\"members\":"),
-        "{}",
-        stdout(&shown)
-    );
+    assert!(stdout(&shown).contains("members:"), "{}", stdout(&shown));
     let shown = run(&["log", "inspect", &file("state/a.log")]);
     assert_eq!(status(&shown), 0);
     assert!(stdout(&shown).contains("membership"), "{}", stdout(&shown));

@@ -14,20 +14,19 @@ mod log_level;
 mod memory;
 mod print;
 mod settings;
-pub mod units;
 mod written;
 
+pub use crate::support::units::{format_duration, format_size};
 pub use args::ServeArgs;
 pub use check::check_shared;
 pub use exposure::{check_exposure, has_open_peer_port};
+pub use imprint_proto::address::HostPort;
 pub use kafka::kafka_listeners;
 pub(crate) use log_level::LogLevel;
 pub use memory::{cgroup_limit, memory_for_replicas};
 pub use print::effective;
 pub use print::print;
 pub use settings::Settings;
-pub use units::HostPort;
-pub use units::{format_duration, format_size};
 pub use written::{Origin, Written};
 
 pub use print::without_credentials;

@@ -3,9 +3,9 @@
 use super::{
     NodeConfig, Origin, Settings, Written,
     keys::{self, KEYS},
-    units::{format_duration, format_size},
 };
 use crate::config::LogFormat;
+use crate::support::units::{format_duration, format_size};
 use imprint_proto::v1;
 use std::{collections::BTreeMap, fmt::Write as _};
 

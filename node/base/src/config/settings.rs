@@ -3,9 +3,10 @@
 //! [`super::NodeConfig`] is built from these, and the node reads every key that it lacks with `Settings::get` and a constant of [`keys`].
 
 use super::{
-    ConfigErrors, HostPort, ServeArgs, Written, keys, load, units,
+    ConfigErrors, HostPort, ServeArgs, Written, keys, load,
     written::{Entry, Origin, Text},
 };
+use crate::support::units;
 use parking_lot::RwLock;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

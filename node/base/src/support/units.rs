@@ -23,10 +23,6 @@ pub enum UnitError {
         "not a duration: expected a value such as 1.5s, 1h30m or 7d, in us, ms, s, m (minutes), h, d or w"
     )]
     Duration,
-    #[error(
-        "not an address: expected host:port with a port from 0 to 65535, IPv6 hosts in brackets"
-    )]
-    Address,
     #[error("too large to represent")]
     Overflow,
 }

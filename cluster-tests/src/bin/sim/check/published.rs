@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use imprint_node_base::config::units::parse_size;
+use imprint_node_base::support::units::parse_size;
 use imprint_node_core::Core;
 use imprint_node_state::consumer_groups::GroupsState;
 use imprint_node_state::controller::ControllerState;

@@ -15,7 +15,7 @@ pub use table::KEYS;
 pub use table::*;
 pub use typed::Typed;
 
-use super::units::{format_duration, format_size, parse_duration, parse_size};
+use crate::support::units::{format_duration, format_size, parse_duration, parse_size};
 use std::time::Duration;
 
 /// What a key's value looks like, with the range that is allowed.

@@ -1,24 +1,36 @@
-//! Value types of the configuration: addresses (`host:port`, an IPv6 host in brackets), sizes and durations.
+//! Network addresses as people write them: `host:port`, with an IPv6 host in brackets.
 
-pub use crate::support::units::{
-    UnitError, format_duration, format_size, parse_duration, parse_size,
-};
 use std::{fmt, str::FromStr};
+
+/// A text is no [`HostPort`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("not an address: expected host:port with a port from 0 to 65535, IPv6 hosts in brackets")]
+pub struct AddressError;
 
 /// `host:port` as written; the host is a name or an IP address and is resolved at each dial.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HostPort {
     /// Name or address, IPv6 without its brackets.
     pub host: String,
+    /// 0 lets the system choose one to listen on.
     pub port: u16,
 }
 
 impl HostPort {
+    /// Checks nothing.
     pub fn new(host: impl Into<String>, port: u16) -> Self {
         Self {
             host: host.into(),
             port,
         }
+    }
+
+    /// Splits at the last colon. Unlike [`FromStr`], it takes any host, also an IPv6 address without brackets, as Kafka does.
+    pub fn split(text: &str) -> Option<Self> {
+        let (host, port) = text.rsplit_once(':')?;
+        let bare = host.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
+        let is_valid = !bare.unwrap_or(host).is_empty() && !port.starts_with('+');
+        Some(Self::new(bare.unwrap_or(host), port.parse().ok()?)).filter(|_| is_valid)
     }
 
     /// Stands for every interface and so means nothing to somebody else.
@@ -28,6 +40,7 @@ impl HostPort {
             .is_ok_and(|ip| ip.is_unspecified())
     }
 
+    /// Whether the host is this machine, judged without a lookup.
     pub fn is_loopback(&self) -> bool {
         self.host == "localhost"
             || self
@@ -59,21 +72,15 @@ impl fmt::Display for HostPort {
 }
 
 impl FromStr for HostPort {
-    type Err = UnitError;
+    type Err = AddressError;
 
-    fn from_str(text: &str) -> Result<Self, UnitError> {
-        let (host, port) = text.rsplit_once(':').ok_or(UnitError::Address)?;
-        let host = match host.strip_prefix('[') {
-            Some(rest) => rest.strip_suffix(']').ok_or(UnitError::Address)?,
-            None if host.contains(':') => return Err(UnitError::Address),
-            None => host,
+    fn from_str(text: &str) -> Result<Self, AddressError> {
+        let is_bad = |c: char| {
+            c.is_whitespace() || "/@=,[]".contains(c) || c == ':' && !text.starts_with('[')
         };
-        let bad = |c: char| c.is_whitespace() || "/@=,[]".contains(c);
-        if host.is_empty() || host.contains(bad) || !port.bytes().all(|b| b.is_ascii_digit()) {
-            return Err(UnitError::Address);
-        }
-        let port = port.parse().map_err(|_| UnitError::Address)?;
-        Ok(Self::new(host, port))
+        Self::split(text)
+            .filter(|it| !it.host.contains(is_bad))
+            .ok_or(AddressError)
     }
 }
 
@@ -97,7 +104,7 @@ mod tests {
             "a b:1",
             "h:+1",
         ] {
-            assert_eq!(text.parse::<HostPort>(), Err(UnitError::Address), "{text}");
+            assert_eq!(text.parse::<HostPort>(), Err(AddressError), "{text}");
         }
     }
 }

@@ -429,7 +429,7 @@ fn producer_table() -> Bytes {
 }
 
 fn record_seeds() -> Vec<Bytes> {
-    let cut = state::PendingCut {
+    let cut = state::PendingTruncation {
         offset: 4,
         whole: true,
     };
@@ -443,7 +443,7 @@ fn record_seeds() -> Vec<Bytes> {
         purged: Some(pos(1)),
         start_offset: 3,
         empty_end: 4,
-        marks: state::Marks {
+        marks: state::Checkpoint {
             synced_offset: 9,
             committed: Some(pos(8)),
             last_header: Some(7),

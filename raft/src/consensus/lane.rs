@@ -1,11 +1,11 @@
 //! Pipelined proposals: one proposer has many in flight, and they are stored in submission order.
 //!
-//! [`Group::propose`] waits for each outcome and retries after renewing the lease. A [`Lane`] submits without waiting, so a
+//! [`Group::propose`] waits for each outcome and retries after renewing the lease. A [`ProposalPipeline`] submits without waiting, so a
 //! proposal must not be retried after its successors, nor may they be stored without it.
 //!
 //! Invariants:
 //! * All proposals of a pipeline belong to one term; once that term is over, they append nothing.
-//! * Once a proposal is rejected, so are all later ones: see [`Row`].
+//! * Once a proposal is rejected, so are all later ones: see [`Sequencer`].
 
 use std::sync::Arc;
 
@@ -20,15 +20,15 @@ use tokio::time::Instant;
 
 use super::group::{Group, ProposeError, Proposed, deposed, propose_error, to_proposed};
 use super::types::{AppRecord, CommittedLeaderId, TypeConfig};
-use crate::journal::Row;
+use crate::journal::Sequencer;
 
 /// A proposal pipeline: submits batches to the leader without waiting for commits, and keeps them in order.
 ///
 /// A pipeline belongs to one term. Once a proposal is rejected, no later one is stored.
-pub struct Lane {
+pub struct ProposalPipeline {
     group: Arc<Group>,
     term: u64,
-    sequencer: Row,
+    sequencer: Sequencer,
 }
 
 /// A submitted proposal whose outcome can be awaited later. Dropping this does not cancel the proposal.
@@ -63,7 +63,7 @@ impl Group {
     ///
     /// # Errors
     /// [`ProposeError::NotLeader`] if this replica is not the leader.
-    pub fn lane(self: &Arc<Self>) -> Result<Lane, ProposeError> {
+    pub fn lane(self: &Arc<Self>) -> Result<ProposalPipeline, ProposeError> {
         let (leads, term) = {
             let metrics = self.metrics.borrow_watched();
             (self.leads(&metrics), metrics.current_term)
@@ -72,10 +72,10 @@ impl Group {
             let leader = self.leader();
             return Err(ProposeError::NotLeader { leader });
         }
-        Ok(Lane {
+        Ok(ProposalPipeline {
             group: Arc::clone(self),
             term,
-            sequencer: Row::default(),
+            sequencer: Sequencer::default(),
         })
     }
 
@@ -95,7 +95,7 @@ impl Group {
     }
 }
 
-impl Lane {
+impl ProposalPipeline {
     /// Whether this replica still leads in the pipeline's term, as far as it knows.
     pub fn is_open(&self) -> bool {
         !matches!(
@@ -176,7 +176,7 @@ impl Lane {
 }
 
 impl Submitted {
-    /// Waits until the batch is committed, or until the deadline given to [`Lane::submit`].
+    /// Waits until the batch is committed, or until the deadline given to [`ProposalPipeline::submit`].
     ///
     /// # Errors
     /// The same as for [`Group::propose`].

@@ -55,7 +55,7 @@ pub use dispatch::RaftDispatcher;
 pub use group::{Group, LinearizeError, ProposeError, Proposed, RESERVE_COMMAND_ID};
 pub use groups::{GroupSpec, Groups, NewGroupsError, OpenGroupError};
 pub use integrity::scrub::ScrubConfig;
-pub use lane::{Lane, Submitted};
+pub use lane::{ProposalPipeline, Submitted};
 pub use leadership::ReplicationProgress;
 pub use machine::{Machine, NoMachine};
 pub use membership::change::{Goal, ReconfigureError, Reconfigured};

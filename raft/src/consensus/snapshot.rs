@@ -31,7 +31,7 @@ use crate::datadir::quarantine::Quarantine;
 use crate::disk::{Disk, parent, read_file, read_if_there, replace_file};
 use crate::journal::history::{Catalog, ManifestError};
 use crate::journal::quarantine::{self, QuarantineReason};
-use crate::journal::{Cut, LogPos, RollSettings, StartCut, producers};
+use crate::journal::{LogPos, RollSettings, SnapshotPoint, StartCut, producers};
 
 pub(crate) type SnapshotOf = openraft::alias::SnapshotOf<TypeConfig, Bytes>;
 pub(crate) type SnapshotMetaOf = openraft::alias::SnapshotMetaOf<TypeConfig>;
@@ -181,7 +181,7 @@ impl DecodedSnapshot {
     }
 
     /// Builds a data partition's snapshot from its journal's snapshot point.
-    pub(crate) fn from_snapshot_point(cut: Cut) -> Result<Self, SnapshotError> {
+    pub(crate) fn from_snapshot_point(cut: SnapshotPoint) -> Result<Self, SnapshotError> {
         let membership = match cut.membership {
             Some((pos, bytes)) => {
                 StoredMembership::new(Some(super::types::log_id(pos)), decode_membership(bytes)?)
@@ -204,12 +204,12 @@ impl DecodedSnapshot {
     }
 
     /// The snapshot point that the journal installs to start its log after this snapshot.
-    pub(crate) fn to_snapshot_point(&self) -> Cut {
+    pub(crate) fn to_snapshot_point(&self) -> SnapshotPoint {
         let membership = self.membership.log_id().as_ref().map(|at| {
             let bytes = encode_membership(self.membership.membership());
             (log_pos(at), bytes)
         });
-        Cut {
+        SnapshotPoint {
             upto: log_pos(&self.last),
             next_offset: self.next_offset,
             last_stamp_us: self.last_timestamp_us,

@@ -17,7 +17,7 @@ use openraft::{EntryPayload, Membership, RaftTypeConfig, impls};
 
 use super::runtime::SeamRuntime;
 use crate::journal::history::Manifest;
-use crate::journal::{ControlKind, LogPos, NewEntry, RollSettings, StoredEntry, Turn};
+use crate::journal::{ControlKind, LogPos, NewEntry, RollSettings, Sequence, StoredEntry};
 
 /// One type configuration for every group, the controller's included.
 #[derive(Debug, Clone, Copy, Default, Eq, PartialEq, Ord, PartialOrd)]
@@ -70,7 +70,7 @@ pub enum AppRecord {
     Admitted {
         batch: AdmittedBatch,
         expected_offset: Option<u64>,
-        turn: Option<Turn>,
+        turn: Option<Sequence>,
     },
     /// A batch as it is stored, replicated and polled.
     Stamped(StampedBatch),

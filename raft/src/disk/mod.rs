@@ -48,7 +48,7 @@ pub(crate) use real::os_error;
 pub use sim::SimDisk;
 pub use space::{LEFT_BYTES, Space, SpaceGate, SpaceLevel, is_no_space};
 pub(crate) use tail_budget::TailBudget;
-pub use warm::{Cooling, DEFAULT_WARM_BYTES, DEFAULT_WARM_FILES, WarmFiles};
+pub use warm::{DEFAULT_WARM_BYTES, DEFAULT_WARM_FILES, LruEntry, WarmFiles};
 pub use watched::{DiskCounts, DiskWatch, PendingChange, WatchedDisk};
 
 use crate::seams::Clock;
@@ -321,7 +321,7 @@ impl Io {
         self
     }
 
-    /// Reports a failed write or sync, after which nothing is acknowledged. Logs the failure, runs the [`Io::set_last_words`]
+    /// Reports a failed write or sync, after which nothing is acknowledged. Logs the failure, runs the [`Io::set_fatal_hook`]
     /// callback with a timeout, then calls `on_fatal`. `group` is the Raft group that owns the failed file, if any. The caller
     /// must hold no locks.
     pub fn fatal(&self, group: Option<u64>, what: &str) {
@@ -346,7 +346,7 @@ impl Io {
 
     /// Sets the fatal hook that records a failed write or sync before `on_fatal` exits the process. It gets the Raft group and
     /// the reason, and may block. Only the first call has an effect.
-    pub fn set_last_words(&self, words: impl Fn(Option<u64>, &str) + Send + Sync + 'static) {
+    pub fn set_fatal_hook(&self, words: impl Fn(Option<u64>, &str) + Send + Sync + 'static) {
         self.failure_state.set_recorder(Box::new(words));
     }
 

@@ -8,7 +8,7 @@
 //! * A list holds weak references. A dropped segment closes its own file, and its entry is removed at the latest when a
 //!   limit is exceeded.
 //! * The most recently used entry is never evicted, whatever its size.
-//! * [`Cooling::cool_down`] is called without the list's lock, so the segment may be in use again by then. At worst, that
+//! * [`LruEntry::cool_down`] is called without the list's lock, so the segment may be in use again by then. At worst, that
 //!   costs one more open.
 
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ pub const DEFAULT_WARM_BYTES: u64 = 64 << 20;
 const MIN_INDEX_BYTES: u64 = 16 << 10;
 
 /// An entry of the open-file LRU cache: it can close its file and drop data that it can reload.
-pub trait Cooling: Send + Sync {
+pub trait LruEntry: Send + Sync {
     /// The entry's position in the LRU order. Only [`WarmFiles`] may change it.
     fn place(&self) -> &AtomicU64;
     /// Called on eviction: closes the file and drops the cached data.
@@ -50,7 +50,7 @@ struct LruList {
 }
 
 struct CachedFile {
-    cached: Weak<dyn Cooling>,
+    cached: Weak<dyn LruEntry>,
     bytes: u64,
 }
 
@@ -100,12 +100,12 @@ impl WarmFiles {
     }
 
     /// Marks `thing` as most recently used and holding `bytes` of memory, then evicts the oldest entries while over a limit.
-    pub fn touch(&self, thing: &Arc<impl Cooling + 'static>, bytes: u64) {
+    pub fn touch(&self, thing: &Arc<impl LruEntry + 'static>, bytes: u64) {
         self.touch_in(&self.lru, self.max_files, thing, bytes);
     }
 
     /// As [`WarmFiles::touch`], for an index that holds no file.
-    pub(crate) fn touch_index(&self, thing: &Arc<impl Cooling + 'static>, bytes: u64) {
+    pub(crate) fn touch_index(&self, thing: &Arc<impl LruEntry + 'static>, bytes: u64) {
         self.touch_in(&self.indexes, usize::MAX, thing, bytes.max(MIN_INDEX_BYTES));
     }
 
@@ -113,7 +113,7 @@ impl WarmFiles {
         &self,
         list: &Mutex<LruList>,
         max_entries: usize,
-        thing: &Arc<impl Cooling + 'static>,
+        thing: &Arc<impl LruEntry + 'static>,
         bytes: u64,
     ) {
         let cold = {
@@ -149,7 +149,7 @@ impl WarmFiles {
         list.entries.len() > 1 && (list.entries.len() > max_entries || list.bytes > self.max_bytes)
     }
 
-    fn evict_excess(&self, list: &mut LruList, max_entries: usize) -> Vec<Arc<dyn Cooling>> {
+    fn evict_excess(&self, list: &mut LruList, max_entries: usize) -> Vec<Arc<dyn LruEntry>> {
         if self.is_over_limit(list, max_entries) {
             list.remove_dropped();
         }
@@ -186,7 +186,7 @@ mod tests {
         cold: AtomicBool,
     }
 
-    impl Cooling for Thing {
+    impl LruEntry for Thing {
         fn place(&self) -> &AtomicU64 {
             &self.place
         }

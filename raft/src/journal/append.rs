@@ -14,7 +14,7 @@ use super::producers::ProducerTable;
 use super::segment::{Segment, SegmentName};
 use super::writer::{Completion, Work};
 use super::{
-    AppendError, ControlKind, Done, Journal, JournalState, LogPos, NewEntry, StoredEntry, Turn,
+    AppendError, ControlKind, Done, Journal, JournalState, LogPos, NewEntry, Sequence, StoredEntry,
     VoidOutcome, journal_failed_error,
 };
 use crate::disk::gate;
@@ -117,7 +117,7 @@ impl StagingCursor<'_> {
         pos: LogPos,
         batch: AdmittedBatch,
         expected_offset: Option<u64>,
-        turn: Option<Turn>,
+        turn: Option<Sequence>,
         now_us: u64,
     ) -> Result<StampedOrRejected, AppendError> {
         if turn.as_ref().is_some_and(|turn| !turn.is_next_in_order()) {

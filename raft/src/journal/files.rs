@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::Journal;
 use super::index::Indexer;
 use super::segment::Segment;
-use crate::disk::{Cooling, DiskFile, OpenMode};
+use crate::disk::{DiskFile, LruEntry, OpenMode};
 
 impl Journal {
     /// Returns the segment's file, opening it if necessary.

@@ -79,10 +79,10 @@ pub use repair::{Mend, MendError, Mended, OfferError, RepairBatch, Wanted};
 pub use scan::survey::{GoodRun, Pace, Piece};
 pub use segment::SegmentName;
 pub use sizes::SegmentTotals;
-pub use snapshot::Cut;
+pub use snapshot::SnapshotPoint;
 pub use time_index::TimeStep;
 pub use transactions::AbortedRange;
-pub use turn::{Row, Turn};
+pub use turn::{Sequence, Sequencer};
 pub(crate) use unknown_groups::set_aside_leftovers;
 pub(crate) use unknown_groups::set_aside_orphan;
 pub use unknown_groups::{group_dir, set_aside_unknown_groups};
@@ -118,7 +118,7 @@ pub enum NewEntry {
         /// If set, the batch is rejected unless it would get this base offset.
         expected_offset: Option<u64>,
         /// Position in a pipeline. The batch is rejected unless all earlier ones are in the log.
-        turn: Option<Turn>,
+        turn: Option<Sequence>,
     },
 }
 

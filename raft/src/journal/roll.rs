@@ -13,7 +13,7 @@ use super::log_metadata::LogMetadata;
 use super::segment::Segment;
 use super::writer::Work;
 use super::{ControlKind, Journal, LogPos, RollSettings};
-use crate::statelog::{PendingCut, Record};
+use crate::statelog::{PendingTruncation, Record};
 
 impl RollSettings {
     pub(crate) fn is_roll_entry(self) -> bool {
@@ -102,7 +102,7 @@ impl Journal {
             purged: shape.pointers.purged(),
             start_offset: shape.start_offset(),
             empty_end: shape.next_offset(),
-            cut: Some(PendingCut {
+            cut: Some(PendingTruncation {
                 offset: shape.next_offset(),
                 whole: true,
             }),

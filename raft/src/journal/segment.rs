@@ -19,7 +19,7 @@ use imprint_proto::batch::{HEADER_LEN, StampedBatch};
 use super::index::{IndexRecord, IndexSlot, Indexer};
 use super::locks::{INDEX_SCAN, LEAF, Ordered, PREALLOCATION, SIDECARS};
 use super::scan::valid_prefix::hash_of_header;
-use crate::disk::{Cooling, Disk, DiskFile};
+use crate::disk::{Disk, DiskFile, LruEntry};
 
 /// The size at which a block of an index ends. A lookup scans at most this far, plus one batch.
 pub const INDEX_STEP: u64 = 64 << 10;
@@ -198,7 +198,7 @@ impl Segment {
 }
 
 /// Eviction from the LRU closes only a sealed segment. The active one stays open for the writer.
-impl Cooling for Segment {
+impl LruEntry for Segment {
     fn place(&self) -> &AtomicU64 {
         &self.lru_position
     }

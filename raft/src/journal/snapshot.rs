@@ -1,4 +1,4 @@
-//! Snapshots: chooses the snapshot point (a [`Cut`]), and installs a leader's snapshot.
+//! Snapshots: chooses the [`SnapshotPoint`], and installs a leader's snapshot.
 //!
 //! All entries up to the snapshot point may be purged. In a partition it lies on a segment boundary or at a roll entry, so that
 //! a replica that starts from it creates the same segments as the others.
@@ -16,11 +16,11 @@ use super::log_metadata::LogMetadata;
 use super::segment::Segment;
 use super::writer::Work;
 use super::{Journal, LogPos, RollSettings};
-use crate::statelog::{Control, ControlKind, PendingCut, Record};
+use crate::statelog::{Control, ControlKind, PendingTruncation, Record};
 
 /// A snapshot point: the last entry that a snapshot covers, and the log's state at that entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Cut {
+pub struct SnapshotPoint {
     /// The last entry that the snapshot covers.
     pub upto: LogPos,
     /// The offset of the first message after `upto`.
@@ -35,7 +35,7 @@ pub struct Cut {
     pub producers: Bytes,
 }
 
-impl Cut {
+impl SnapshotPoint {
     /// The membership and settings entries, which must outlive the purge, with their indexes.
     fn retained_control_entries(&self) -> impl Iterator<Item = (u64, Control)> + '_ {
         let membership = self.membership.clone();
@@ -201,7 +201,7 @@ impl Journal {
     }
 
     /// The full snapshot point at [`Journal::cut_pos`]. May block to read a segment.
-    pub fn cut(&self, applied: Option<LogPos>) -> io::Result<Option<Cut>> {
+    pub fn cut(&self, applied: Option<LogPos>) -> io::Result<Option<SnapshotPoint>> {
         let place = self.inner.lock().metadata.snapshot_boundary(applied);
         let Some(place) = place else {
             return Ok(None);
@@ -224,7 +224,7 @@ impl Journal {
                 false => shape.purged_timestamp_us,
             }
         });
-        Ok(Some(Cut {
+        Ok(Some(SnapshotPoint {
             upto: place.last_included,
             next_offset,
             last_stamp_us: stamp,
@@ -275,14 +275,14 @@ impl Journal {
 
     /// Installs a snapshot point. If the log has the entry `cut.upto`, it is purged up to there; otherwise it is emptied.
     /// Calling this again completes an interrupted installation.
-    pub async fn install_cut(self: &Arc<Self>, cut: Cut) -> io::Result<()> {
+    pub async fn install_cut(self: &Arc<Self>, cut: SnapshotPoint) -> io::Result<()> {
         self.enqueue_and_wait(vec![Work::Plan(Box::new(move |journal| {
             Ok(journal.plan_snapshot_install(&cut))
         }))])
         .await
     }
 
-    fn plan_snapshot_install(&self, cut: &Cut) -> Vec<Work> {
+    fn plan_snapshot_install(&self, cut: &SnapshotPoint) -> Vec<Work> {
         if self.holds(cut.upto) {
             let mut work = self.plan_restore_controls(cut);
             let noted = self.load_producers_from_snapshot(&mut self.inner.lock(), cut);
@@ -321,7 +321,7 @@ impl Journal {
         };
         self.damage.truncate_to(0);
         self.owner.note_synced(cut.next_offset, None);
-        let whole = PendingCut {
+        let whole = PendingTruncation {
             offset: cut.next_offset,
             whole: true,
         };
@@ -344,7 +344,7 @@ impl Journal {
 
     /// Restores the snapshot's membership and settings entries if a crash lost them right after the log was emptied. Applies
     /// only while nothing has been appended since.
-    fn plan_restore_controls(&self, cut: &Cut) -> Vec<Work> {
+    fn plan_restore_controls(&self, cut: &SnapshotPoint) -> Vec<Work> {
         let mut inner = self.inner.lock();
         let shape = &mut inner.metadata;
         let empty_at_cut = shape.pointers.purged() == Some(cut.upto)

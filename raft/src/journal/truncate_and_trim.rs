@@ -20,7 +20,7 @@ use super::segment::Segment;
 use super::writer::Work;
 use super::{Journal, LogPos, VoteRecord};
 use crate::disk::{OpenMode, gate, remove_if_there};
-use crate::statelog::{CleanStop, PendingCut, Record, drop_controls};
+use crate::statelog::{CleanStop, PendingTruncation, Record, drop_controls};
 
 impl Journal {
     /// Saves a vote, after everything appended before. Returns when it is synced.
@@ -176,7 +176,7 @@ impl Journal {
             });
         }
         let from_index = keep.map_or(0, |pos| pos.index + 1);
-        let cut = PendingCut {
+        let cut = PendingTruncation {
             offset: end,
             whole: false,
         };

@@ -8,31 +8,31 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A sequencer: numbers the proposals of one pipeline.
 #[derive(Debug, Default)]
-pub struct Row {
+pub struct Sequencer {
     issued_count: u64,
     appended_count: Arc<AtomicU64>,
 }
 
-impl Row {
+impl Sequencer {
     /// Assigns the next proposal its sequence number.
-    pub fn next_turn(&mut self) -> Turn {
+    pub fn next_turn(&mut self) -> Sequence {
         let number = self.issued_count;
         self.issued_count += 1;
-        Turn {
+        Sequence {
             sequence: number,
             appended_count: Arc::clone(&self.appended_count),
         }
     }
 }
 
-/// A proposal's sequence number in its pipeline, from a [`Row`].
+/// A proposal's sequence number in its pipeline, from a [`Sequencer`].
 #[derive(Debug, Clone)]
-pub struct Turn {
+pub struct Sequence {
     sequence: u64,
     appended_count: Arc<AtomicU64>,
 }
 
-impl Turn {
+impl Sequence {
     /// Whether all earlier proposals of the pipeline are in the log.
     pub(super) fn is_next_in_order(&self) -> bool {
         self.appended_count.load(Ordering::Relaxed) == self.sequence
@@ -51,8 +51,8 @@ mod tests {
 
     #[test]
     fn a_turn_that_was_passed_over_ends_the_row() {
-        let mut row = Row::default();
-        let turns: Vec<Turn> = (0..4).map(|_| row.next_turn()).collect();
+        let mut row = Sequencer::default();
+        let turns: Vec<Sequence> = (0..4).map(|_| row.next_turn()).collect();
         assert!(turns[0].is_next_in_order() && !turns[1].is_next_in_order());
         turns[0].mark_appended();
         assert!(turns[1].is_next_in_order());

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use crate::datadir::quarantine::Quarantine;
 use crate::disk::Io;
 use crate::owner::ReplicaOwner;
-use crate::statelog::{Marks, StateLog};
+use crate::statelog::{Checkpoint, StateLog};
 
 /// The directory of a group's segments.
 pub fn group_dir(data: &Path, group: u64) -> PathBuf {
@@ -58,7 +58,7 @@ pub fn set_aside_unknown_groups(
 pub(crate) fn set_aside_leftovers(owner: &ReplicaOwner, data: &Path) -> io::Result<()> {
     let is_new = owner.state().is_some_and(|state| {
         let has_log = !state.controls.is_empty() || state.purged.is_some();
-        state.vote.is_none() && !has_log && state.marks == Marks::default()
+        state.vote.is_none() && !has_log && state.marks == Checkpoint::default()
     });
     let (io, group) = (owner.io(), owner.group());
     let (disk, dir) = (io.disk.as_ref(), group_dir(data, group));

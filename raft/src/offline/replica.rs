@@ -74,7 +74,7 @@ pub fn replay_committed(
         is_alone || last.is_some_and(|(_, pos)| Some(pos) <= state.marks.committed)
     };
     let end = replay_while(disk, data, group, machine, &mut is_committed)?;
-    Ok(is_alone && end >= state.must_have())
+    Ok(is_alone && end >= state.recovery_point())
 }
 
 /// `is_wanted` gets each batch's segment and offset. Returns the offset after the last batch that was applied.

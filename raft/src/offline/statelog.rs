@@ -42,7 +42,7 @@ pub fn describe(record: &Record) -> (&'static str, Option<u64>, Fields) {
             ("cut_begin", Some(*group), fields)
         }
         Record::CutDone { group } => ("cut_done", Some(*group), vec![]),
-        Record::Marks { group, marks } => {
+        Record::Checkpoint { group, marks } => {
             let fields = vec![
                 ("synced_offset", marks.synced_offset.into()),
                 ("committed", marks.committed.into()),

@@ -1,6 +1,6 @@
 //! The state log: Raft's persistent state for all Raft groups of a node, in one append-only log kept as two copies.
 //!
-//! Votes, control entries, purge positions and checkpoints ([`Marks`]) are small, and many Raft groups write them at the same
+//! Votes, control entries, purge positions and [`Checkpoint`]s are small, and many Raft groups write them at the same
 //! time, so they share one log and its syncs. `a.log` and `b.log` hold the same bytes.
 //!
 //! * A record is durable when its `done` is called with `Ok`: both copies were written and synced.
@@ -43,10 +43,10 @@ pub use open::{Presence, StateLogError};
 pub use peers::PeerStart;
 pub use record::Record;
 pub use state::{NodeState, drop_controls};
-pub use terms::pass_over_terms;
+pub use terms::bump_terms;
 pub use types::{
-    CleanStop, Control, ControlKind, GroupState, LogPos, Marks, PendingCut, RollSettings,
-    VoteRecord,
+    Checkpoint, CleanStop, Control, ControlKind, GroupState, LogPos, PendingTruncation,
+    RollSettings, VoteRecord,
 };
 
 use crate::disk::{DiskFile, Io, is_no_space};
@@ -80,7 +80,7 @@ pub struct StateLog {
 struct Inner {
     queue: Vec<(Vec<Record>, Done)>,
     /// Each Raft group's latest checkpoint, whether durable or not.
-    checkpoints: BTreeMap<u64, Marks>,
+    checkpoints: BTreeMap<u64, Checkpoint>,
     /// Raft groups whose checkpoint has changed since the last flush.
     dirty_checkpoints: BTreeSet<u64>,
     /// Only for [`Bug::ReturnedReplicaRecordsNothing`].
@@ -202,7 +202,7 @@ impl StateLog {
         self.update_checkpoint(group, |marks| marks.committed = Some(committed));
     }
 
-    fn update_checkpoint(&self, group: u64, change: impl Fn(&mut Marks)) {
+    fn update_checkpoint(&self, group: u64, change: impl Fn(&mut Checkpoint)) {
         let mut inner = self.inner.lock();
         if inner.dropped_groups.contains(&group) {
             return;
@@ -403,7 +403,7 @@ inner.queued_file_marks.has_wal_of_version_8 = !inner.file_marks.has_wal_of_vers
         let peers = std::mem::take(&mut inner.peers_changed).then(|| inner.peers.clone());
         let file_marks = std::mem::take(&mut inner.queued_file_marks);
         drop(inner);
-        let marks = |(group, marks)| Record::Marks { group, marks };
+        let marks = |(group, marks)| Record::Checkpoint { group, marks };
         let mut records: Vec<_> = lazy.into_iter().map(marks).collect();
         let mut dones = Vec::with_capacity(queued.len());
         for (more, done) in queued {

@@ -13,8 +13,8 @@ use imprint_proto::envelope::{self, EnvelopeError};
 use super::history::FileMarks;
 use super::peers::{self, PeerStarts};
 use super::types::{
-    CleanStop, Control, ControlKind, GroupState, LogPos, Marks, PendingCut, RollSettings,
-    VoteRecord,
+    Checkpoint, CleanStop, Control, ControlKind, GroupState, LogPos, PendingTruncation,
+    RollSettings, VoteRecord,
 };
 
 /// One record of the state log. Most change the state of one Raft group.
@@ -38,13 +38,13 @@ pub enum Record {
     CutBegin {
         group: u64,
         from_index: u64,
-        cut: PendingCut,
+        cut: PendingTruncation,
         purged: Option<LogPos>,
     },
     /// The pending truncation is complete in the segment files.
     CutDone { group: u64 },
     /// A new checkpoint: the synced offset and the commit position.
-    Marks { group: u64, marks: Marks },
+    Checkpoint { group: u64, marks: Checkpoint },
     /// Raft has purged the entries up to `pos`.
     Purged { group: u64, pos: LogPos },
     /// A new log start offset.
@@ -58,7 +58,7 @@ pub enum Record {
         purged: Option<LogPos>,
         start_offset: u64,
         empty_end: u64,
-        cut: Option<PendingCut>,
+        cut: Option<PendingTruncation>,
     },
     /// The id of this node's replica of the Raft group.
     Replica { group: u64, replica: u64 },
@@ -271,7 +271,7 @@ fn to_envelope(record: &Record) -> StateRecord {
             )
         }
         Record::CutDone { group } => (KIND_TRUNCATION_DONE, *group, vec![]),
-        Record::Marks { group, marks } => {
+        Record::Checkpoint { group, marks } => {
             let [some, term, index] = encode_optional_pos(marks.committed);
             let last = marks.last_header;
             let last = [bool_to_u64(last.is_some()), last.unwrap_or(0)];
@@ -407,7 +407,7 @@ fn from_envelope(outer: StateRecord) -> Result<Record, RecordError> {
             }
         }
         KIND_TRUNCATION_BEGIN => {
-            let cut = PendingCut {
+            let cut = PendingTruncation {
                 offset: at(1)?,
                 whole: yes(2)?,
             };
@@ -419,9 +419,9 @@ fn from_envelope(outer: StateRecord) -> Result<Record, RecordError> {
             }
         }
         KIND_TRUNCATION_DONE => Record::CutDone { group },
-        KIND_CHECKPOINT => Record::Marks {
+        KIND_CHECKPOINT => Record::Checkpoint {
             group,
-            marks: Marks {
+            marks: Checkpoint {
                 synced_offset: at(0)?,
                 committed: optional(1)?,
                 // Records from earlier releases lack these two numbers.
@@ -442,7 +442,7 @@ fn from_envelope(outer: StateRecord) -> Result<Record, RecordError> {
         },
         KIND_BASE => {
             let cut = if yes(5)? {
-                Some(PendingCut {
+                Some(PendingTruncation {
                     offset: at(6)?,
                     whole: yes(7)?,
                 })
@@ -504,7 +504,7 @@ pub fn records_of(group: u64, state: &GroupState) -> Vec<Record> {
         control: control.clone(),
     }));
     records.extend(vote.map(|vote| Record::Vote { group, vote }));
-    records.push(Record::Marks {
+    records.push(Record::Checkpoint {
         group,
         marks: *marks,
     });

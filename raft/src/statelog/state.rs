@@ -55,7 +55,7 @@ impl NodeState {
                 }
             }
             Record::CutDone { group } => self.group(*group).cut = None,
-            Record::Marks { group, marks } => self.group(*group).marks = *marks,
+            Record::Checkpoint { group, marks } => self.group(*group).marks = *marks,
             Record::Purged { group, pos } => self.group(*group).purged = Some(*pos),
             Record::Start {
                 group,

@@ -19,7 +19,7 @@ const MIN_TERM_BUMP: u64 = 1_000;
 ///
 /// # Errors
 /// The state log could not be written. Some terms may have been raised.
-pub fn pass_over_terms(state: &Arc<StateLog>, entropy: &dyn Entropy) -> io::Result<()> {
+pub fn bump_terms(state: &Arc<StateLog>, entropy: &dyn Entropy) -> io::Result<()> {
     // Random, so that a second restore of the same backups does not reuse the terms of the first.
     let more = MIN_TERM_BUMP + entropy.next_u64() % MIN_TERM_BUMP;
     let voted = state.groups().into_iter().filter_map(|group| {
@@ -79,7 +79,7 @@ mod tests {
         state
             .append_blocking(vec![vote(1, 7), vote(2, 40), replica])
             .unwrap();
-        pass_over_terms(&state, &SystemEntropy).unwrap();
+        bump_terms(&state, &SystemEntropy).unwrap();
         drop(state);
         disk.crash(1, Loss::DropAll);
         let state = StateLog::open_with(io, dir, Presence::MustExist).unwrap();

@@ -120,7 +120,7 @@ pub struct Control {
 
 /// A Raft group's checkpoint: its synced offset and commit position. Saved in the background, so it may lag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Marks {
+pub struct Checkpoint {
     /// All data below this offset was synced here.
     pub synced_offset: u64,
     /// XXH3-64 of the header of the batch that ends at `synced_offset`. Detects an active segment that was replaced by an older
@@ -133,7 +133,7 @@ pub struct Marks {
 /// A pending truncation: recorded, but perhaps not yet done in the segment files. It is finished before any other change to the
 /// log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PendingCut {
+pub struct PendingTruncation {
     /// The log end offset after the truncation.
     pub offset: u64,
     /// If set, all segments are deleted, and the log restarts empty at `offset`.
@@ -165,9 +165,9 @@ pub struct GroupState {
     /// The log end offset, if the log has no segment.
     pub empty_end: u64,
     /// The last saved checkpoint.
-    pub marks: Marks,
+    pub marks: Checkpoint,
     /// A truncation that was begun and is not recorded as complete.
-    pub cut: Option<PendingCut>,
+    pub cut: Option<PendingTruncation>,
     /// The id of this node's replica.
     pub replica: Option<u64>,
     /// Where the log ended, if it was closed cleanly and no log has been reopened since.
@@ -179,7 +179,7 @@ pub struct GroupState {
 impl GroupState {
     /// The recovery point: all data below this offset must exist. It is the synced offset or, if higher, the offset of the last
     /// control entry, which was synced after the data before it.
-    pub fn must_have(&self) -> u64 {
+    pub fn recovery_point(&self) -> u64 {
         let by_controls = self.controls.values().next_back().map_or(0, |c| c.offset);
         by_controls.max(self.marks.synced_offset)
     }

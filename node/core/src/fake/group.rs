@@ -318,7 +318,7 @@ impl Replica for FakeReplica {
         self.place(batch, expected_offset)
     }
 
-    fn lane(&self) -> Result<Box<dyn Lane>, ProposeError> {
+    fn lane(&self) -> Result<Box<dyn ProposalPipeline>, ProposeError> {
         if !self.is_leader() {
             let leader = self.leader();
             return Err(ProposeError::NotLeader { leader });
@@ -606,7 +606,7 @@ struct FakeLane {
 }
 
 #[async_trait]
-impl Lane for FakeLane {
+impl ProposalPipeline for FakeLane {
     fn is_open(&self) -> bool {
         self.replica.is_leader() && self.replica.epoch() == self.epoch
     }

@@ -1,6 +1,6 @@
 //! Pipelined appends of one Kafka connection to any partition that this node leads.
 //!
-//! A partition has a [`Lane`] while the connection has batches in flight to it, so none is stored after one that failed. Unlike a
+//! A partition has a [`ProposalPipeline`] while the connection has batches in flight to it, so none is stored after one that failed. Unlike a
 //! `SendStream`, the pipeline survives a failure: the next batch starts a new lane.
 
 use super::{
@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use imprint_node_base::{failure::Failure, permits::AppendPermit, request::CallContext};
 use imprint_node_state::{
-    backend::{Lane, Proposed, Replica},
+    backend::{ProposalPipeline, Proposed, Replica},
     controller::settings::TopicSettings,
     transactions::ProducerEpoch,
 };
@@ -53,7 +53,7 @@ pub struct Pipeline {
 
 /// Kept alive by the batches in flight.
 struct SharedLane {
-    lane: tokio::sync::Mutex<Box<dyn Lane>>,
+    lane: tokio::sync::Mutex<Box<dyn ProposalPipeline>>,
     failed: AtomicBool,
 }
 

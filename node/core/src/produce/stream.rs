@@ -8,7 +8,7 @@
 //! reader pauses while a full window is in flight, and HTTP/2 flow control passes that backpressure to the client.
 //!
 //! While another node leads, batches are forwarded one at a time. Leadership may change between batches; only a failed
-//! batch ends the stream. Batches after it are dropped, and not stored even if already proposed: see [`Lane`].
+//! batch ends the stream. Batches after it are dropped, and not stored even if already proposed: see [`ProposalPipeline`].
 //!
 //! Admission hashes the batch in the stream's task: that costs less than the copy out of the connection, and preserves
 //! order.
@@ -28,7 +28,7 @@ use imprint_node_base::{
     permits::{AppendPermit, Budget, Permit},
     request::{CallContext, Caller},
 };
-use imprint_node_state::backend::{Lane, Replica};
+use imprint_node_state::backend::{ProposalPipeline, Replica};
 use imprint_proto::v1::{self, send_stream_response::Kind};
 use imprint_raft::panics;
 use std::{sync::Arc, time::Duration};
@@ -114,7 +114,7 @@ struct Reader {
     in_flight: mpsc::UnboundedSender<InFlight>,
     window: Arc<Budget>,
     unanswered: Arc<Semaphore>,
-    lane: Option<Box<dyn Lane>>,
+    lane: Option<Box<dyn ProposalPipeline>>,
 }
 
 impl Reader {

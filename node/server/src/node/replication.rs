@@ -244,7 +244,7 @@ impl Replica for RaftReplica {
         outcome(result, deadline)
     }
 
-    fn lane(&self) -> Result<Box<dyn Lane>, ProposeError> {
+    fn lane(&self) -> Result<Box<dyn ProposalPipeline>, ProposeError> {
         self.check_clock()?;
         match self.group.lane() {
             Ok(lane) => Ok(Box::new(lane)),

@@ -1,6 +1,6 @@
-//! A Raft group's lane as a [`Lane`], and its results in the terms of this interface.
+//! A Raft group's lane as a [`ProposalPipeline`], and its results in the terms of this interface.
 
-use super::{Lane, Outcome, ProposeError, Proposed};
+use super::{Outcome, ProposalPipeline, ProposeError, Proposed};
 use async_trait::async_trait;
 use futures_util::FutureExt;
 use imprint_proto::batch::AdmittedBatch;
@@ -34,9 +34,9 @@ pub fn outcome(
 }
 
 #[async_trait]
-impl Lane for consensus::Lane {
+impl ProposalPipeline for consensus::ProposalPipeline {
     fn is_open(&self) -> bool {
-        consensus::Lane::is_open(self)
+        consensus::ProposalPipeline::is_open(self)
     }
 
     async fn submit(
@@ -45,7 +45,8 @@ impl Lane for consensus::Lane {
         expected_offset: Option<u64>,
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
-        let submitted = consensus::Lane::submit(self, batch, expected_offset, deadline).await;
+        let submitted =
+            consensus::ProposalPipeline::submit(self, batch, expected_offset, deadline).await;
         let submitted = submitted.map_err(|error| propose_error(error, deadline))?;
         let result = self.outcome_of(submitted);
         Ok(Box::pin(

@@ -131,7 +131,7 @@ pub type Outcome = BoxFuture<'static, Result<Proposed, ProposeError>>;
 /// Batches of one proposer, many of them under way, stored in the order submitted. None is stored behind one that failed, and
 /// all belong to one leadership.
 #[async_trait]
-pub trait Lane: Send + Sync {
+pub trait ProposalPipeline: Send + Sync {
     /// Whether that leadership goes on, as far as is known.
     fn is_open(&self) -> bool;
     /// Hands a batch over without waiting for its outcome. An error means that nothing was appended.
@@ -169,7 +169,7 @@ pub trait Replica: Send + Sync {
         deadline: Instant,
     ) -> Result<Proposed, ProposeError>;
     /// Begins to append in order, without waiting in between. An error means that this replica doesn't lead.
-    fn lane(&self) -> Result<Box<dyn Lane>, ProposeError>;
+    fn lane(&self) -> Result<Box<dyn ProposalPipeline>, ProposeError>;
     /// Confirms that this replica leads and sees everything acknowledged before.
     async fn linearize(&self, deadline: Instant) -> Result<(), LinearizeError>;
     /// Batches from the one that holds `offset`, below `below`, at least one if there is one.

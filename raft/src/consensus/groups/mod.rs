@@ -164,7 +164,7 @@ impl Groups {
             deletion_permits: Semaphore::new(MAX_CONCURRENT_DELETIONS),
         });
         let weak = Arc::downgrade(&groups);
-        groups.io.set_last_words(move |group, failed| {
+        groups.io.set_fatal_hook(move |group, failed| {
             if let Some(groups) = weak.upgrade() {
                 groups.mark_suspect(group, failed);
             }

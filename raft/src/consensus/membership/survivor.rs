@@ -25,8 +25,8 @@ use crate::disk::{Io, remove_if_there};
 use crate::journal::history::index::FileIndex;
 use crate::journal::quarantine::QuarantineReason::AbandonedByOperator;
 use crate::journal::{
-    ControlKind, Cut, Journal, JournalConfig, LogPos, NewEntry, ProducerState, RollSettings,
-    SegmentInfo, VoteRecord, group_dir,
+    ControlKind, Journal, JournalConfig, LogPos, NewEntry, ProducerState, RollSettings,
+    SegmentInfo, SnapshotPoint, VoteRecord, group_dir,
 };
 use crate::statelog::StateLog;
 
@@ -126,7 +126,7 @@ impl Survivor {
         };
         self.0.quarantine_after(AbandonedByOperator, None)?;
         let last_row_us = manifest.rows.last().map_or(0, |row| row.last_stamp_us);
-        let cut = Cut {
+        let cut = SnapshotPoint {
             upto,
             next_offset: manifest.end(),
             last_stamp_us: last_row_us.max(self.0.last_timestamp_us()),

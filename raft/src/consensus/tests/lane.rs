@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::super::{Group, GroupsConfig, Lane, ProposeError, Submitted};
+use super::super::{Group, GroupsConfig, ProposalPipeline, ProposeError, Submitted};
 use super::cluster::{TestCluster, batch, deadline, hand_over, leader};
 
-async fn submit(lane: &mut Lane, n: u64) -> Submitted {
+async fn submit(lane: &mut ProposalPipeline, n: u64) -> Submitted {
     let batch = batch(5, &n.to_le_bytes());
     let submitted = lane.submit(batch, None, deadline()).await;
     submitted.expect("it leads")

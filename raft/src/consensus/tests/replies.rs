@@ -20,7 +20,7 @@ use super::super::{Group, GroupsConfig, ReplicaNode};
 use super::cluster::{TestCluster, disks, io_on, leader};
 use super::links::{Links, Replicas, ms, timing, write};
 use crate::disk::sim::Call;
-use crate::journal::{Cut, LogPos};
+use crate::journal::{LogPos, SnapshotPoint};
 
 const GROUP: u64 = 5;
 
@@ -53,7 +53,7 @@ fn network_of(cluster: &TestCluster, from: &Group, to: u64) -> (GroupNetwork, Re
 
 /// Sends node `to` a snapshot that ends at `upto`. True if it is acknowledged.
 async fn send_snapshot(cluster: &TestCluster, leading: &Group, to: u64, upto: LogPos) -> bool {
-    let cut = Cut {
+    let cut = SnapshotPoint {
         upto,
         next_offset: leading.journal().next_offset(),
         last_stamp_us: 0,

@@ -18,7 +18,8 @@ use super::cluster::batch;
 use crate::disk::sim::Loss;
 use crate::disk::{InlineOffload, Io, SimDisk};
 use crate::journal::{
-    ControlKind, Cut, Journal, JournalConfig, LogPos, NewEntry, RollSettings, SegmentName, StateLog,
+    ControlKind, Journal, JournalConfig, LogPos, NewEntry, RollSettings, SegmentName,
+    SnapshotPoint, StateLog,
 };
 use crate::offline::check;
 use crate::offline::repair::Gaps;
@@ -242,7 +243,7 @@ fn foreign_snapshot(machine_state: Bytes) -> DecodedSnapshot {
 
 fn check_installed(replica: &mut Replica, snap: &DecodedSnapshot, what: &str) {
     let journal = &replica.journal;
-    let Cut {
+    let SnapshotPoint {
         upto,
         next_offset,
         membership,

@@ -275,3 +275,31 @@ fn raise_to(parts: &mut [Part], batches: u64) -> u64 {
     }
     sum
 }
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use imprint_proto::compaction::empty_batch_like;
+
+    use super::*;
+    use crate::disk::{Disk, OpenMode, SimDisk};
+
+    #[test]
+    fn a_damaged_span_reaches_no_further_than_the_synced_offset() {
+        let disk = SimDisk::new();
+        disk.create_dir_all(Path::new("/data")).unwrap();
+        let file = disk
+            .open(Path::new("/data/segment"), OpenMode::CreateNew)
+            .unwrap();
+        let batch = empty_batch_like(&BatchHeader::default(), 1 << 24);
+        file.write_all_at(&[&batch.to_contiguous()], 0).unwrap();
+        let end = |synced| {
+            LostBatches::read(Some(&*file), 0..1, 0, None, synced)
+                .unwrap()
+                .offsets
+                .end
+        };
+        assert_eq!((end(1), end(0)), (1, 1 << 24));
+    }
+}

@@ -42,7 +42,7 @@ fn record_index(ledger: &mut Ledger, records: &[IndexRecord], gap: &Range<u64>) 
 impl LogFiles<'_> {
     /// Gives the gaps their markers, and returns how many must be given up together with the first `given_up`.
     pub(super) fn find_lost_markers(&self, gaps: &mut [Gap], given_up: usize) -> io::Result<usize> {
-        if gaps.iter().all(|gap| gap.most_markers == 0) {
+        if gaps.iter().all(|gap| gap.layout.most_markers == 0) {
             return Ok(given_up.min(gaps.len()));
         }
         let saved = SavedTransactions::read(self.disk, self.cluster, self.dir, self.group);
@@ -53,7 +53,7 @@ impl LogFiles<'_> {
                 record_index(&mut ledger, &records, &gap.offsets);
                 ledger.holes.push(Hole {
                     offsets: gap.offsets.clone(),
-                    held: gap.most_markers,
+                    held: gap.layout.most_markers,
                     slots: gap.marker_slots(),
                     unrecorded: unrecorded(&gap.offsets, &records, &saved),
                     ..Hole::default()

@@ -11,19 +11,17 @@ mod count;
 pub(crate) mod holding;
 mod markers;
 pub(crate) mod outcomes;
+mod stand_ins;
 
 use std::io;
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
 use std::sync::Arc;
 
-use imprint_proto::batch::{
-    BatchHeader, DOUBT_ORIGIN_US, Marker, PREFIX_LEN, STAND_IN_ORIGIN_US, StampedBatch,
-};
-use imprint_proto::compaction::{bare_batch_like, empty_batch_like};
-use imprint_proto::limits::{CEILING_MAX_BATCH_BYTES, DEFAULT_MAX_BATCH_BYTES};
+use imprint_proto::batch::StampedBatch;
 
 pub use outcomes::{Coordinator, Decision, LostMarker, MarkerOutcome};
+pub(crate) use stand_ins::stamp_marker;
 
 use super::SegmentName;
 use super::index::{IndexFile, IndexRecord, term_in};
@@ -35,7 +33,8 @@ use super::scan::survey::{GoodRun, ScanTarget, scan_segment_throttled};
 use super::segment::Segment;
 use crate::disk::{ClusterMark, Disk, DiskFile, OpenMode, ignore_media_error};
 use crate::statelog::GroupState;
-use count::{LostBatches, Run};
+use count::LostBatches;
+use stand_ins::{Layout, marker_length};
 
 /// One damaged range of a segment, and its stand-ins.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,13 +51,7 @@ pub struct Gap {
     pub markers: Vec<LostMarker>,
     /// Its last stand-in keeps the transactions that are open across it from committing, and has the producer table rebuilt.
     pub is_in_doubt: bool,
-    runs: Vec<Run>,
-    /// `None` if the file has lost them.
-    bytes: Option<u64>,
-    most_markers: u64,
-    /// Its empty stand-ins may be as short as any batch.
-    may_be_bare: bool,
-    stamp_us: u64,
+    layout: Layout,
 }
 
 /// A segment with damage, or a missing one.
@@ -113,9 +106,15 @@ impl LogFiles<'_> {
         let given_up = self.find_lost_markers(&mut gaps, given_up)?;
         let later = gaps.split_off(given_up).len();
         for gap in &mut gaps {
-            gap.may_be_bare =
-                self.has_version_9 && gap.bytes.is_some_and(|bytes| bytes < gap.least_bytes());
-            gap.changes_closed_length &= gap.bytes.is_none_or(|bytes| bytes < gap.least_bytes());
+            gap.layout.may_be_bare = self.has_version_9
+                && gap
+                    .layout
+                    .bytes
+                    .is_some_and(|bytes| bytes < gap.least_bytes());
+            gap.changes_closed_length &= gap
+                .layout
+                .bytes
+                .is_none_or(|bytes| bytes < gap.least_bytes());
         }
         Ok((gaps, later))
     }
@@ -151,21 +150,22 @@ impl LogFiles<'_> {
                 is_counted: true,
                 changes_closed_length: is_closed,
                 markers: Vec::new(),
-                runs: Vec::new(),
-                bytes: lost.bytes,
                 is_in_doubt: false,
-                most_markers: lost.most_of_length(marker_length()),
-                may_be_bare: false,
-                stamp_us: self.stamp_of(name, &remains, hole, (first_stamp, last_stamp))?,
+                layout: Layout {
+                    bytes: lost.bytes,
+                    most_markers: lost.most_of_length(marker_length()),
+                    stamp_us: self.stamp_of(name, &remains, hole, (first_stamp, last_stamp))?,
+                    ..Layout::default()
+                },
             });
             holes.push(lost);
         }
         let counts = count::count(self, segment, &records, &remains.intact, &holes);
         let mut lost_before = 0;
         for (gap, (runs, is_counted)) in gaps.iter_mut().zip(counts.map_err(io::Error::other)?) {
-            (gap.runs, gap.is_counted) = (runs, is_counted);
+            (gap.layout.runs, gap.is_counted) = (runs, is_counted);
             if is_counted {
-                gap.most_markers = gap.marker_slots();
+                gap.layout.most_markers = gap.marker_slots();
             }
             let intact = remains.intact.partition_point(|at| *at < gap.offsets.start);
             let controls = self.state.controls.range(name.first_index..);
@@ -283,93 +283,9 @@ impl LogFiles<'_> {
     }
 }
 
-/// A marker with the place and the times of `like`.
-pub(crate) fn stamp_marker(marker: &Marker, like: &BatchHeader) -> StampedBatch {
-    let batch = marker.batch(like.partition_id, like.origin_timestamp);
-    let stamped = batch.and_then(|batch| batch.stamp(like.base_offset, like.base_timestamp).ok());
-    stamped.expect("the epoch and the offset are those of stored batches")
-}
-
-/// The length of every marker.
-fn marker_length() -> u64 {
-    stamp_marker(&Marker::abort(1, 0, 0), &BatchHeader::default()).len()
-}
-
 impl Gap {
     /// The number of stand-ins.
     pub fn batches(&self) -> u64 {
-        self.runs.iter().map(|run| run.batches).sum()
-    }
-
-    fn written_markers(&self) -> impl Iterator<Item = &Marker> {
-        self.markers.iter().flat_map(|marker| &marker.stand_in)
-    }
-
-    /// The length of an empty stand-in without padding.
-    fn least_empty_bytes(&self) -> u64 {
-        match self.may_be_bare {
-            true => PREFIX_LEN as u64,
-            false => empty_batch_like(&BatchHeader::default(), 1).len(),
-        }
-    }
-
-    fn least_bytes(&self) -> u64 {
-        let markers = self.written_markers().count() as u64;
-        markers * marker_length() + (self.batches() - markers) * self.least_empty_bytes()
-    }
-
-    /// How many markers fit. Each takes one offset, so it can't be the last stand-in of a run with more offsets than batches. Nor can it
-    /// be padded.
-    fn marker_slots(&self) -> u64 {
-        let slots = |run: &Run| run.batches - u64::from(run.span() > run.batches);
-        let (batches, length) = (self.batches(), marker_length());
-        let in_bytes = self
-            .bytes
-            .filter(|_| self.is_counted)
-            .map_or(batches, |bytes| match bytes > batches * length {
-                true => batches - 1,
-                false => {
-                    bytes.saturating_sub(batches * PREFIX_LEN as u64) / (length - PREFIX_LEN as u64)
-                }
-            });
-        self.runs
-            .iter()
-            .map(slots)
-            .sum::<u64>()
-            .min(in_bytes)
-            .min(self.most_markers)
-    }
-
-    /// The stand-ins, in order. The first ones get the padding: a segment's first batch is one that did not fit into the one before.
-    pub(crate) fn stand_ins(&self, group: u64) -> impl Iterator<Item = StampedBatch> {
-        let mut markers = self.written_markers();
-        let mut padding = self.bytes.unwrap_or(0).saturating_sub(self.least_bytes());
-        let least = self.least_empty_bytes();
-        let most = padding.div_ceil(self.batches()) + least;
-        let most = most.clamp(DEFAULT_MAX_BATCH_BYTES, CEILING_MAX_BATCH_BYTES);
-        let spans = self.runs.iter().flat_map(Run::spans);
-        spans.map(move |(base_offset, span)| {
-            let casts_doubt = self.is_in_doubt && base_offset + u64::from(span) == self.offsets.end;
-            let mut like = BatchHeader {
-                partition_id: group,
-                base_offset,
-                base_timestamp: self.stamp_us,
-                origin_timestamp: if casts_doubt {
-                    DOUBT_ORIGIN_US
-                } else {
-                    STAND_IN_ORIGIN_US
-                },
-                ..BatchHeader::default()
-            };
-            if span == 1
-                && let Some(marker) = markers.next()
-            {
-                return stamp_marker(marker, &like);
-            }
-            let padded = padding.min(most - least);
-            padding -= padded;
-            like.batch_length = least + padded;
-            bare_batch_like(&like, span)
-        })
+        self.layout.runs.iter().map(|run| run.batches).sum()
     }
 }

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use super::file::invalid;
 use super::recent::Recent;
 use super::{FileHash, FileRef, Row};
-use crate::disk::{Cooling, Disk, ignore_media_error, read_file};
+use crate::disk::{Disk, LruEntry, ignore_media_error, read_file};
 use crate::journal::time_index::{Block, TimeBlock};
 use crate::journal::{AbortedRange, Journal};
 
@@ -157,7 +157,7 @@ struct CachedIndex {
     index: Mutex<Option<Arc<FileIndex>>>,
 }
 
-impl Cooling for CachedIndex {
+impl LruEntry for CachedIndex {
     fn place(&self) -> &AtomicU64 {
         &self.lru_position
     }

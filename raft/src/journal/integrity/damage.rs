@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use imprint_proto::envelope;
 use tokio::sync::watch;
 
-use crate::disk::{self, Cooling, Disk, is_media_error};
+use crate::disk::{self, Disk, LruEntry, is_media_error};
 use crate::journal::Journal;
 use crate::journal::config::ReadError;
 use crate::journal::locks::{DAMAGE_FILE, LEAF, Ordered};

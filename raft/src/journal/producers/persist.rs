@@ -21,7 +21,7 @@ use super::{Judgement, ProducerTable};
 use crate::disk::{Disk, gate, is_no_space, read_if_there, remove_if_there, replace_file};
 use crate::journal::config::OpenError;
 use crate::journal::writer::Work;
-use crate::journal::{Cut, Journal, JournalState, LogPos, StoredEntry};
+use crate::journal::{Journal, JournalState, LogPos, SnapshotPoint, StoredEntry};
 use crate::statelog::Record;
 use imprint_proto::batch::AdmittedBatch;
 
@@ -176,7 +176,7 @@ impl Journal {
     pub(in crate::journal) fn load_producers_from_snapshot(
         &self,
         inner: &mut JournalState,
-        cut: &Cut,
+        cut: &SnapshotPoint,
     ) -> Option<Record> {
         let table = match cut.producers.is_empty() {
             true => Ok(CommittedProducers::empty_at(cut.upto)),

@@ -94,7 +94,7 @@ pub(crate) fn misnamed_segments(
 fn removal_is_detectable(name: SegmentName, names: &[SegmentName], kept: &GroupState) -> bool {
     let others = names.iter().filter(|other| **other != name);
     let mut behind = others.filter(|other| other.base_offset >= name.base_offset);
-    behind.next().is_some() || name.base_offset < kept.must_have()
+    behind.next().is_some() || name.base_offset < kept.recovery_point()
 }
 
 /// Picks the wrong one of the first two names that are out of order: the one whose removal leaves fewer such pairs. A tie goes

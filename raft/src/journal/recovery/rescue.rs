@@ -25,7 +25,7 @@ use crate::journal::scan::reader::SegmentReader;
 use crate::journal::segment::{Segment, SegmentName};
 use crate::journal::{LogPos, RollSettings};
 use crate::owner::ReplicaOwner;
-use crate::statelog::{Control, ControlKind, GroupState, PendingCut, Record, StateLog};
+use crate::statelog::{Control, ControlKind, GroupState, PendingTruncation, Record, StateLog};
 
 /// A scan towards the offset that a peer wants notes its place this often.
 const WAYPOINT_BYTES: u64 = 4 << 20;
@@ -145,8 +145,11 @@ impl Rescue {
             .map_err(|e| rescue.recovery().io_error(e))?;
         let segments = rescue.recovery().list_segments()?;
         let names: Vec<_> = segments.iter().map(|segment| segment.name).collect();
-        rescue.position_resolver =
-            PositionResolver::new(&rescue.group_state, &names, rescue.group_state.must_have());
+        rescue.position_resolver = PositionResolver::new(
+            &rescue.group_state,
+            &names,
+            rescue.group_state.recovery_point(),
+        );
         rescue.unrecoverable_ranges = rescue
             .find_gaps(&segments)
             .map_err(|e| rescue.recovery().io_error(e))?;
@@ -233,7 +236,7 @@ impl Rescue {
 
     /// The recovery point: all data below this offset was synced here.
     pub fn end_offset(&self) -> u64 {
-        self.group_state.must_have()
+        self.group_state.recovery_point()
     }
 
     /// Starts a repair for each range that keeps the journal from opening. Blocks; reads the damaged segments.
@@ -427,7 +430,7 @@ impl Rescue {
             _ => QuarantineReason::Uncommitted,
         };
         self.quarantine_tail(reason, offset, byte)?;
-        let cut = PendingCut {
+        let cut = PendingTruncation {
             offset,
             whole: false,
         };
@@ -497,7 +500,7 @@ impl Rescue {
     /// missing range. Blocks.
     pub fn move_start(self, cut: StartCut) -> Result<(), RescueError> {
         let group = self.group;
-        let whole = PendingCut {
+        let whole = PendingTruncation {
             offset: cut.next_offset,
             whole: true,
         };

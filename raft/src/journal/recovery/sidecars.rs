@@ -101,7 +101,7 @@ impl Recovery<'_> {
         let ends = marked.iter().flatten().map(|range| range.to_offset);
         // An unreadable mark file is loaded as ending at `u64::MAX`, which is no real offset.
         let marked = ends.filter(|offset| *offset < u64::MAX).max();
-        self.group_state.must_have().max(marked.unwrap_or(0))
+        self.group_state.recovery_point().max(marked.unwrap_or(0))
     }
 
     /// Clears the active segment's damage marks after it passed a full scan: the read error was transient, or someone restored

@@ -7,11 +7,11 @@ use crate::disk::OpenMode;
 use crate::journal::integrity::damage::{BadRange, DamageMap, Sidecar};
 use crate::journal::scan::valid_prefix::walk_below;
 use crate::journal::segment::Segment;
-use crate::statelog::PendingCut;
+use crate::statelog::PendingTruncation;
 
 impl Recovery<'_> {
     /// Redoes the truncation. No index is loaded yet, so it scans batch headers for the byte to truncate at.
-    pub(super) fn finish_truncation(&self, cut: PendingCut) -> Result<(), OpenError> {
+    pub(super) fn finish_truncation(&self, cut: PendingTruncation) -> Result<(), OpenError> {
         let damage = self
             .truncate(&self.list_segments()?, cut)
             .map_err(|e| self.io_error(e))?;
@@ -22,7 +22,7 @@ impl Recovery<'_> {
     fn truncate(
         &self,
         segments: &[Arc<Segment>],
-        cut: PendingCut,
+        cut: PendingTruncation,
     ) -> std::io::Result<Option<BadRange>> {
         let kept = segments.partition_point(|s| !cut.whole && s.name.base_offset < cut.offset);
         for segment in segments[kept..].iter().rev() {

@@ -13,7 +13,7 @@ use crate::journal::integrity::damage::{BadRange, DamageKind};
 use crate::journal::position_resolver::batch_index_at;
 use crate::journal::scan::reader::SegmentReader;
 use crate::journal::segment::{BatchLocation, Segment, SegmentName};
-use crate::statelog::{GroupState, Marks};
+use crate::statelog::{Checkpoint, GroupState};
 
 /// How thoroughly a scan verifies batches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -206,7 +206,7 @@ pub fn is_foreign(
     file: &dyn DiskFile,
     group: u64,
     name: SegmentName,
-    marks: Marks,
+    marks: Checkpoint,
 ) -> io::Result<bool> {
     let kept = GroupState {
         marks,

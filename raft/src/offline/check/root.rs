@@ -308,17 +308,17 @@ impl Checker<'_> {
             if self.file_marks.groups.contains(group) && !self.exists(&dir)? {
                 self.history(*group, &dir, true, |_| false)?;
             }
-            if kept.must_have() > kept.empty_end && !self.exists(&dir)? {
+            if kept.recovery_point() > kept.empty_end && !self.exists(&dir)? {
                 let found = format!(
                     "missing; offsets {}..{} were synced",
                     kept.start_offset,
-                    kept.must_have()
+                    kept.recovery_point()
                 );
                 let item = Item::new("group", Some(*group), &dir, Verdict::Damaged, found);
                 let fix = Fix::FillGap {
                     group: *group,
                     from_offset: kept.start_offset,
-                    to_offset: kept.must_have(),
+                    to_offset: kept.recovery_point(),
                 };
                 self.push(item.todo(super::group::FETCH).fix(fix));
             }

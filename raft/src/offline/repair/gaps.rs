@@ -80,7 +80,7 @@ pub enum NoGap {
     #[error("each of its entries builds on all before it")]
     StateMachine,
     #[error("a truncation of it was interrupted")]
-    PendingCut,
+    PendingTruncation,
     #[error("the damage is not in its batches")]
     NoRange,
 }
@@ -102,7 +102,7 @@ impl Gaps {
             source,
         };
         if state.cut.is_some() {
-            return Ok(Err(NoGap::PendingCut));
+            return Ok(Err(NoGap::PendingTruncation));
         }
         if ends_cut_short(disk, &dir).map_err(wrap)? {
             return Err(wrap(io::Error::other(RECOVER_FIRST)));

@@ -24,7 +24,7 @@ use crate::journal::{ControlKind, OpenError, SegmentName, group_dir};
 use crate::offline::replica;
 use crate::owner::HISTORY_DIR;
 use crate::statelog::wal::replay::preview;
-use crate::statelog::{GroupState, PendingCut, Presence, Record, StateLog, StateLogError};
+use crate::statelog::{GroupState, PendingTruncation, Presence, Record, StateLog, StateLogError};
 
 pub(super) const RECOVER_FIRST: &str = "a start would bring back batches that look lost now; run `imprint log repair` without --give-up first";
 
@@ -158,7 +158,7 @@ pub fn loss(
     check_above_history(disk, &dir, group, from_offset).map_err(wrap)?;
     let to_offset = end_of(disk, &dir, group, segments.last())
         .map_err(wrap)?
-        .max(kept.must_have());
+        .max(kept.recovery_point());
     let behind = segments.partition_point(|name| name.base_offset < from_offset);
     let gone = segments.split_off(behind);
     let from_index = match kept_place {
@@ -287,7 +287,7 @@ pub fn give_up(
     let begin = Record::CutBegin {
         group: loss.group,
         from_index: loss.from_index,
-        cut: PendingCut {
+        cut: PendingTruncation {
             offset: loss.from_offset,
             whole: false,
         },

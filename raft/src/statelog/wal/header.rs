@@ -12,8 +12,8 @@ pub(super) const HEADER_BYTES: u64 = 28;
 /// The header has a block to itself, which appends never rewrite.
 pub(super) const FIRST_FRAME_POS: u64 = 4096;
 
-/// What a file is known to hold.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// What a file is known to hold, from the best to the worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Condition {
     Intact,
     /// The last write is incomplete, or damaged so that it looks incomplete.

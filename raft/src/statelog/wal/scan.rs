@@ -19,6 +19,31 @@ const PEEKED_BYTES: usize = 64;
 /// A longer body is verified before it gets memory, since the length after the last frame is arbitrary.
 const MAX_UNVERIFIED_BYTES: u64 = 2 << 20;
 
+/// What follows a run of valid frames.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stop {
+    /// The end marker, or the end of the file.
+    End,
+    InvalidFrame,
+}
+
+/// The cases of recovery, by what ends a run of valid frames and what the rest of the file holds. The file's condition is the worst of
+/// its header's and of each run's.
+fn judge(stop: Stop, after: After) -> Condition {
+    match (stop, after) {
+        // The last write is whole.
+        (Stop::End, After::Nothing) => Condition::Intact,
+        // A write began, and nothing shows that it was synced.
+        (Stop::InvalidFrame, After::Nothing) => Condition::Torn,
+        // A write's trailer reached the disk, and a sector before it did not.
+        (_, After::Torn) => Condition::Torn,
+        // A frame is synced before the next is written, so a synced one is lost. The replay goes on with what follows.
+        (_, After::Frame(_)) => Condition::Damaged,
+        // The part that cannot be read may hold such a frame.
+        (_, After::Unreadable) => Condition::Damaged,
+    }
+}
+
 /// Where a file's valid frames are.
 pub(super) struct Scan {
     salt: u64,
@@ -39,20 +64,19 @@ impl Scan {
         // A lost header leaves a salt that any producer knows, so a payload could pose as a frame.
         let may_search = condition == Condition::Intact || !matches!(salt, 0 | u64::MAX);
         loop {
-            let (invalid, lacks_marker) = read_frames(file, salt, pos..len, &mut each)?;
+            let (invalid, stop) = read_frames(file, salt, pos..len, &mut each)?;
             valid.push(pos..invalid);
             let after = may_search.then(|| search::after(file, salt, invalid..len));
-            match after.transpose()?.unwrap_or(After::Nothing) {
-                // A running node may have written both frames since the read.
-                After::Frame(_) if is_valid_at(file, salt, invalid..len)? => pos = invalid,
-                After::Frame(next) => (pos, condition) = (next, Condition::Damaged),
-                end => {
-                    if end == After::Unreadable {
-                        condition = Condition::Damaged;
-                    } else if condition == Condition::Intact && (lacks_marker || end == After::Torn)
-                    {
-                        condition = Condition::Torn;
-                    }
+            let after = after.transpose()?.unwrap_or(After::Nothing);
+            // A running node may have written both frames since the read.
+            if matches!(after, After::Frame(_)) && is_valid_at(file, salt, invalid..len)? {
+                pos = invalid;
+                continue;
+            }
+            condition = condition.max(judge(stop, after));
+            match after {
+                After::Frame(next) => pos = next,
+                _ => {
                     return Ok(Self {
                         salt,
                         valid,
@@ -91,14 +115,13 @@ impl Read for Sequential<'_> {
     }
 }
 
-/// Calls `each` for the writes in these bytes. Returns the position of the first invalid frame, and whether that is
-/// neither the end marker nor the end of `bytes`.
+/// Calls `each` for the writes in these bytes. Returns where the valid frames end, and why.
 fn read_frames(
     file: &dyn DiskFile,
     salt: u64,
     bytes: Range<u64>,
     mut each: impl FnMut(&str, u64, &[u8]) -> io::Result<()>,
-) -> io::Result<(u64, bool)> {
+) -> io::Result<(u64, Stop)> {
     let mut pos = bytes.start;
     let mut reader = BufReader::with_capacity(READ_AHEAD_BYTES, Sequential { file, pos });
     let (mut header, mut body, mut plain) = ([0; HEADER_LEN], Vec::new(), Vec::new());
@@ -113,17 +136,17 @@ fn read_frames(
         if end > bytes.end
             || end - start > MAX_UNVERIFIED_BYTES && !is_valid_at(file, salt, pos..end)?
         {
-            return Ok((pos, true));
+            return Ok((pos, Stop::InvalidFrame));
         }
         body.resize(header.length as usize, 0);
         reader.read_exact(&mut body)?;
         if !header.matches(&body, salt) {
-            return Ok((pos, true));
+            return Ok((pos, Stop::InvalidFrame));
         }
         header.for_each_write(&body, &mut plain, &mut each)?;
         pos = end;
     }
-    Ok((pos, false))
+    Ok((pos, Stop::End))
 }
 
 /// Whether these bytes begin with a valid frame or trailer.
@@ -199,6 +222,53 @@ mod tests {
         }
         file.write_all_at(&[&end_marker(7, end)], end).unwrap();
         file
+    }
+
+    /// The row of an unreadable part has a test of its own.
+    #[test]
+    fn each_case_of_recovery_has_its_condition_and_replays_the_valid_frames() {
+        const PAYLOAD: usize = 3000;
+        let frame = (HEADER_LEN + 24 + PAYLOAD) as u64;
+        let alone = file_with(vec![(vec![1; PAYLOAD], 7)], false);
+        let second = alone.len().unwrap() - HEADER_LEN as u64;
+        let sector = (second + 512).next_multiple_of(512);
+        let rest = (second - FIRST_FRAME_POS) as usize;
+        for (case, pos, bytes, expected) in [
+            ("untouched", 0, vec![], (Condition::Intact, 2)),
+            (
+                "the last write stopped early",
+                sector,
+                vec![0; rest],
+                (Condition::Torn, 1),
+            ),
+            (
+                "a sector of it is missing",
+                sector,
+                vec![0; 512],
+                (Condition::Torn, 1),
+            ),
+            (
+                "it was whole, and then changed",
+                second + frame - 1,
+                vec![9],
+                (Condition::Damaged, 1),
+            ),
+            (
+                "an earlier frame changed",
+                FIRST_FRAME_POS + 99,
+                vec![9],
+                (Condition::Damaged, 1),
+            ),
+        ] {
+            let file = file_with(vec![(vec![1; PAYLOAD], 7); 2], false);
+            file.write_all_at(&[&bytes], pos).unwrap();
+            let mut writes = 0;
+            let scan = Scan::of(file.as_ref(), |_, _, _| {
+                writes += 1;
+                Ok(())
+            });
+            assert_eq!((scan.unwrap().condition, writes), expected, "{case}");
+        }
     }
 
     #[test]

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use imprint_raft::disk::SimDisk;
 use imprint_raft::disk::sim::Loss;
 use imprint_raft::journal::{
-    ControlKind, Cut, Journal, JournalConfig, LogPos, NewEntry, RollSettings, StateLog,
+    ControlKind, Journal, JournalConfig, LogPos, NewEntry, RollSettings, SnapshotPoint, StateLog,
     StoredEntry, VoteRecord,
 };
 
@@ -78,7 +78,7 @@ pub struct History {
     pub storage: Option<Storage>,
     pub model: Model,
     /// A snapshot whose installation was begun.
-    pending: Option<Cut>,
+    pending: Option<SnapshotPoint>,
 }
 
 impl History {
@@ -372,7 +372,7 @@ impl History {
             .then_some((settings_at.index, settings))
             .into_iter()
             .collect();
-        let cut = Cut {
+        let cut = SnapshotPoint {
             settings: carries_settings.then_some((settings_at, settings)),
             ..cut(upto, offset, 1, membership)
         };
@@ -415,7 +415,7 @@ impl History {
     }
 
     /// What the keeper of a snapshot does at a start if the journal does not hold the cut, or ends there.
-    fn finish_install(&mut self, cut: Cut) {
+    fn finish_install(&mut self, cut: SnapshotPoint) {
         let journal = Arc::clone(self.journal());
         let upto = cut.upto;
         if journal.holds(upto) && journal.last() != Some(upto) {

@@ -20,8 +20,8 @@ use imprint_proto::batch::{AdmittedBatch, BatchBuilder, Message, ProducerStamp, 
 use imprint_proto::limits::BatchLimits;
 use imprint_raft::disk::{Disk, InlineOffload, Io, Offload, SimDisk};
 use imprint_raft::journal::{
-    AppendError, ControlKind, Cut, Journal, JournalConfig, LogPos, NewEntry, OpenError, StateLog,
-    StoredEntry,
+    AppendError, ControlKind, Journal, JournalConfig, LogPos, NewEntry, OpenError, SnapshotPoint,
+    StateLog, StoredEntry,
 };
 use imprint_raft::seams::Clock;
 use parking_lot::Mutex;
@@ -114,8 +114,8 @@ pub fn cut(
     next_offset: u64,
     last_stamp_us: u64,
     membership: Option<(LogPos, bytes::Bytes)>,
-) -> Cut {
-    Cut {
+) -> SnapshotPoint {
+    SnapshotPoint {
         upto,
         next_offset,
         last_stamp_us,

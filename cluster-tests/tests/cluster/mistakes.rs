@@ -103,17 +103,6 @@ async fn a_new_topic_accepts_transactions_and_another_names_the_setting() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_without_transactions_still_creates_topics() {
-    let cluster = Cluster::start_with(&[("IMPRINT_CLUSTER_MAX_VERSION", "2")]).await;
-    assert_eq!(
-        json(&cluster, "topic create t")["settings"].get("transactions"),
-        None
-    );
-    let (_, _, refusal) = try_run(&cluster, "topic create u --set transactions=true");
-    assert_has(&refusal, "FEATURE_INACTIVE");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_that_deletes_messages_says_how_many() {
     let mut cluster = Cluster::start_kafka(&[]).await;
     run(&cluster, "topic create t -p 2");

@@ -21,13 +21,13 @@ use imprint_cluster_tests::hold::{hold_audit, served, verify_equal};
 use imprint_cluster_tests::load::{Load, Pace};
 use imprint_cluster_tests::tamper::files_below;
 use imprint_corpus::eventually;
-use imprint_node_base::version::LATEST;
+use imprint_node_base::version::{LATEST, SERVED_FROM};
 
 use crate::kafka_clients::five_nodes;
 use crate::kafka_clients::mirror::{brisk, steps};
 use crate::kafka_clients::sizes::{assert_stored, cluster_with_limit, produce_similar_json};
 use crate::mirror::{QUICK, ok, says, wait_says, wait_state};
-use crate::mixed_versions::{TOPIC, refused_envelopes, restart_with, upgrade_to_version_6};
+use crate::mixed_versions::{TOPIC, refused_envelopes, restart_with, upgrade_at_once};
 
 /// The variables that name the binaries of the last release, and of the releases of logical versions 7 to 2.
 pub const LAST: &str = "CLUSTER_TESTS_RELEASED_BIN";
@@ -46,16 +46,17 @@ pub fn binary_in(variable: &str) -> PathBuf {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
-async fn a_rolling_upgrade_from_version_2_is_rolled_back_half_way_and_then_completes() {
+async fn an_upgrade_from_version_2_keeps_groups_and_producers() {
     let released = binary_in(VERSION_2);
     let mut cluster = Cluster::start_all_with(&released).await;
     clients::write(&cluster).await;
-    upgrade_under_load(&mut cluster, released, 2, async |_, _, _| {}).await;
+    upgrade_at_once(&mut cluster, released).await;
+    clients::check(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
-async fn a_rolling_upgrade_from_version_3_keeps_kafka_groups_and_transactions() {
+async fn an_upgrade_from_version_3_keeps_kafka_groups_and_transactions() {
     let released = binary_in(VERSION_3);
     let mut cluster = Cluster::prepare().await;
     (1..=3).for_each(|id| cluster.use_binary(id, released.clone()));
@@ -66,7 +67,8 @@ async fn a_rolling_upgrade_from_version_3_keeps_kafka_groups_and_transactions() 
     kafka_group::write(&cluster).await;
     kafka_records::write(&cluster).await;
     transactions::write(&mut cluster).await;
-    upgrade_under_load(&mut cluster, released, 2, async |_, _, _| {}).await;
+    upgrade_at_once(&mut cluster, released).await;
+    clients::check(&cluster).await;
     kafka_group::check(&cluster).await;
     kafka_records::check(&cluster).await;
     transactions::check(&cluster).await;
@@ -74,19 +76,19 @@ async fn a_rolling_upgrade_from_version_3_keeps_kafka_groups_and_transactions() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
-async fn a_rolling_upgrade_from_version_4_is_rolled_back_and_calls_are_forwarded_both_ways() {
+async fn an_upgrade_from_version_4_keeps_the_state_of_every_feature() {
     upgrade_with_features(binary_in(VERSION_4), 4, Contents::Version4).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
-async fn a_rolling_upgrade_from_version_5_is_rolled_back_and_calls_are_forwarded_both_ways() {
+async fn an_upgrade_from_version_5_keeps_the_state_of_every_feature() {
     upgrade_with_features(binary_in(VERSION_5), 5, Contents::Version5).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
-async fn a_rolling_upgrade_from_version_6_is_rolled_back_and_calls_are_forwarded_both_ways() {
+async fn an_upgrade_from_version_6_keeps_the_state_of_every_feature() {
     upgrade_with_features(binary_in(VERSION_6), 6, Contents::Version6).await;
 }
 
@@ -143,7 +145,7 @@ async fn key_order_and_protection_survive_an_upgrade_from_version_7() {
             assert_eq!(["kept", "open"].map(span_of), [3_600_000, 1000 - id]);
         }
     };
-    upgrade_under_load(&mut cluster, released, 3, after_restart).await;
+    upgrade_under_load(&mut cluster, released, after_restart).await;
     ordered::check_configs(&cluster).await;
     ordered::finish(&cluster).await;
 }
@@ -160,17 +162,11 @@ async fn waiting_jobs_a_standby_and_returned_replicas_survive_an_upgrade_from_ve
     delays::write(&cluster).await;
     standby::write(&cluster).await;
     returned::write(&cluster).await;
-    let after_restart = async |cluster: &Cluster, _, _| delays::check(cluster).await;
-    upgrade_under_load(&mut cluster, released, 3, after_restart).await;
+    upgrade_at_once(&mut cluster, released).await;
+    delays::check(&cluster).await;
     standby::check(&cluster);
     returned::check_records(&cluster).await;
     returned::check_synced(&cluster).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the released binary"]
-async fn the_rules_of_version_6_wait_for_version_5_and_keep_its_kafka_id() {
-    upgrade_to_version_6(binary_in(VERSION_5)).await;
 }
 
 /// The logical version is held at the release's `version` until the last pass, so every node can go back.
@@ -198,7 +194,10 @@ async fn upgrade_with_features(released: PathBuf, version: u32, contents: Conten
         }
         _ => {}
     };
-    upgrade_under_load(&mut cluster, released, 3, after_restart).await;
+    match version < SERVED_FROM {
+        true => upgrade_at_once(&mut cluster, released).await,
+        false => upgrade_under_load(&mut cluster, released, after_restart).await,
+    }
     fixture::check_features(&cluster, contents).await;
     users::check(&mut cluster).await;
 }
@@ -246,14 +245,8 @@ async fn the_mirrors_of_version_5_keep_what_kafka_keeps() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
-async fn mirroring_compression_and_schemas_go_on_during_an_upgrade_from_version_5() {
-    upgrade_while_mirroring(binary_in(VERSION_5), 5).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the released binary"]
-async fn mirroring_compression_and_schemas_go_on_during_an_upgrade_from_version_6() {
-    upgrade_while_mirroring(binary_in(VERSION_6), 6).await;
+async fn mirroring_compression_and_schemas_go_on_during_an_upgrade_from_version_7() {
+    upgrade_while_mirroring(binary_in(VERSION_7), 7).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -326,7 +319,7 @@ async fn upgrade_while_mirroring(released: PathBuf, version: u32) {
         .await
         .unwrap();
     };
-    upgrade_under_load(&mut cluster, released, 3, after_restart).await;
+    upgrade_under_load(&mut cluster, released, after_restart).await;
 
     let (sent, written) = (at_source.finish().await, load.finish().await);
     served(&cluster, &compressed, &written).await;
@@ -399,25 +392,6 @@ async fn read_and_expire_objects(released: &Path) {
     .await;
 }
 
-/// The old node would not follow a limit entry, so none may be written while it is there.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the released binary"]
-async fn the_limit_on_producers_waits_for_the_last_node() {
-    let mut cluster = Cluster::prepare().await;
-    cluster.use_binary(3, binary_in(VERSION_3));
-    cluster.start_all().await;
-    cluster.wait_version(3).await;
-    cluster.set(&[producers::LIMIT]);
-    for id in [1, 2] {
-        assert_eq!(cluster.stop(id), Some(0));
-        cluster.start_node(id);
-        cluster.wait_ready().await;
-    }
-    cluster.imprint_ok(&["member", "drain", "3", "--wait"]);
-    producers::write(&cluster).await;
-    assert!(producers::is_remembered(&cluster, producers::IDS.start).await);
-}
-
 #[derive(Debug, Clone, Copy)]
 enum Pass {
     Upgrade,
@@ -425,25 +399,25 @@ enum Pass {
     Completion,
 }
 
-/// Upgrades the first `rolled_back` nodes, rolls them back, and upgrades all with default settings. `after_restart` gets the pass and the node.
+/// Upgrades the nodes, rolls them back, and upgrades them with default settings. `after_restart` gets the pass and the node.
 async fn upgrade_under_load(
     cluster: &mut Cluster,
     released: PathBuf,
-    rolled_back: u64,
+
     after_restart: impl AsyncFn(&Cluster, Pass, u64),
 ) {
     let settings = [("segment_bytes", "64KiB")];
     let topic = cluster.create_topic(TOPIC, &settings).await;
     let load = Load::start(cluster, TOPIC, 3);
-    for (pass, nodes, program) in [
-        (Pass::Upgrade, rolled_back, binary()),
-        (Pass::Rollback, rolled_back, released.clone()),
-        (Pass::Completion, 3, binary()),
+    for (pass, program) in [
+        (Pass::Upgrade, binary()),
+        (Pass::Rollback, released.clone()),
+        (Pass::Completion, binary()),
     ] {
         if matches!(pass, Pass::Completion) {
             cluster.set(&[]);
         }
-        for id in 1..=nodes {
+        for id in 1..=3 {
             restart_with(cluster, &load, id, program.clone()).await;
             cluster.imprint_ok(&["cluster", "wait-ready", "--timeout", "60s"]);
             after_restart(cluster, pass, id).await;
@@ -468,38 +442,6 @@ async fn upgrade_under_load(
     assert!(run_released(&consume).stdout == cluster.imprint_ok(&consume));
     let missing = run_released(&["topic", "describe", "missing"]);
     assert_eq!(missing.status.code(), Some(3));
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the released binary"]
-async fn released_nodes_replicate_and_serve_a_batch_above_their_own_limit() {
-    let released = binary_in(VERSION_3);
-    let mut cluster = Cluster::prepare().await;
-    cluster.set(&[("IMPRINT_BALANCE_LEADERS", "false")]);
-    cluster.use_binary(2, released.clone());
-    cluster.use_binary(3, released.clone());
-    cluster.start_all().await;
-    let at_new_node = |line: &str| {
-        let output = cluster.imprint_at(1, &Vec::from_iter(line.split(' ')));
-        assert!(output.status.success(), "{line}: {output:?}");
-    };
-    let lines = format!("before\n{}\nafter\n", "x".repeat(15_000_000));
-    let file = cluster.dir().join("lines");
-    std::fs::write(&file, &lines).expect("a writable directory");
-    at_new_node("topic create large --set max_batch_bytes=16MiB");
-    at_new_node("leader transfer large --to 1");
-    at_new_node(&format!("produce large --file {}", file.display()));
-    cluster.kill(1);
-    cluster.leader_of("large").await;
-    let mut consume = Command::new(&released);
-    consume.env("IMPRINT_SERVER", cluster.servers()[1..].join(","));
-    consume.args(["consume", "large", "--exit-at-end"]);
-    eventually!(
-        "the released nodes serve every message",
-        consume.output().expect("it runs"),
-        |output| output.stdout == lines.as_bytes()
-    )
-    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -574,9 +516,8 @@ async fn an_upgrade_compacts_nothing_until_told_and_the_release_then_reads_past_
     for id in 1..=3 {
         assert_eq!(cluster.stop(id), Some(0));
         cluster.use_binary(id, binary());
-        cluster.start_node(id);
-        cluster.wait_ready().await;
     }
+    cluster.start_all().await;
     cluster.wait_version(LATEST).await;
 
     let consume = "consume t -e --isolation uncommitted";

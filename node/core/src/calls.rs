@@ -305,6 +305,24 @@ const fn needs_controller(method: &str) -> bool {
     )
 }
 
+/// False for the calls that show why the logical version does not rise, or that let it.
+const fn needs_served_version(method: &str) -> bool {
+    !matches!(
+        method.as_bytes(),
+        b"get_status"
+            | b"get_limits"
+            | b"who_am_i"
+            | b"get_features"
+            | b"describe_node"
+            | b"get_replication_status"
+            | b"list_members"
+            | b"replace_volume"
+            | b"elect_without"
+            | b"remove_quarantined"
+            | b"accept_time"
+    )
+}
+
 fn millis(ms: u32) -> Duration {
     Duration::from_millis(ms.into())
 }
@@ -396,6 +414,12 @@ macro_rules! implement {
                         core.control.confirm_openness(&self, context).await?;
                     }
                     let action = core.node.access.admit(&self, context)?;
+                    if const { needs_served_version(stringify!($method)) }
+                        && let Err(failure) = core.control.need_served_version(context).await
+                    {
+                        action.ended(Some(&failure));
+                        return Err(failure);
+                    }
                     let result = core$(.$handler $(($($argument)*))?)+(self, context).await;
                     $(if let Ok(response) = &result {
                         action.ended_in_parts(response.$parts.iter().map(|part| part.reason.as_str()));

@@ -6,31 +6,17 @@
 
 use super::control::Control;
 use bytes::Bytes;
-use imprint_node_base::{
-    failure::Failure,
-    request::CallContext,
-    version::{KEPT_JOBS, KEY_ORDER, QUEUE_DELAYS, QUEUE_SAFEGUARDS},
-};
+use imprint_node_base::{failure::Failure, request::CallContext, version::KEPT_JOBS};
 use imprint_node_state::controller::{
     ControllerState,
     configs::{
         ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DELAY_START_KEY, Definition, GROUP,
-        SHARE_BACKOFF, SHARE_DELAY, SHARE_EXHAUSTED, SHARE_ORDER, SHARE_TOPICS, delay_start_us,
-        is_key_order,
+        SHARE_BACKOFF, SHARE_DELAY, SHARE_EXHAUSTED, delay_start_us,
     },
     settings::Settings,
 };
 use imprint_proto::envelope;
 use std::collections::BTreeMap;
-
-/// The configs that need a later logical version than queues do, with their features.
-const FEATURES: &[(&str, &str)] = &[
-    (SHARE_BACKOFF.name, QUEUE_DELAYS),
-    (SHARE_DELAY.name, QUEUE_DELAYS),
-    (SHARE_EXHAUSTED.name, KEPT_JOBS),
-    (SHARE_ORDER.name, KEY_ORDER),
-    (SHARE_TOPICS.name, QUEUE_SAFEGUARDS),
-];
 
 /// A queue whose position comes here.
 pub(crate) struct Arrival<'a> {
@@ -175,9 +161,8 @@ fn set_by(edits: BTreeMap<String, Option<String>>) -> Settings {
         .collect()
 }
 
-fn feature_of(name: &str, value: &str) -> Option<&'static str> {
-    let (_, feature) = FEATURES.iter().find(|(config, _)| *config == name)?;
-    (name != SHARE_ORDER.name || is_key_order(Some(value))).then_some(feature)
+fn feature_of(config: &str) -> Option<&'static str> {
+    (config == SHARE_EXHAUSTED.name).then_some(KEPT_JOBS)
 }
 
 /// By group, the configs in a checkpoint.
@@ -207,7 +192,7 @@ pub(crate) fn remove_unsupported(
 ) -> Vec<Omission> {
     let is_supported = |name: &str, value: &str| {
         Definition::find(GROUP, name).is_some_and(|config| config.check(value).is_ok())
-            && feature_of(name, value).is_none_or(|feature| state.versions.is_on(feature))
+            && feature_of(name).is_none_or(|feature| state.versions.is_on(feature))
     };
     let (kept, removed): (Settings, Settings) = std::mem::take(settings)
         .into_iter()
@@ -230,17 +215,15 @@ impl Control {
         context: &CallContext,
     ) -> Result<(), Failure> {
         for (group, edits) in &change.groups {
-            let set = edits
-                .iter()
-                .filter_map(|(name, value)| Some((name, value.as_ref()?)));
-            for (name, value) in set.filter(|(name, _)| !is_note(name)) {
+            let set = edits.iter().filter(|(_, value)| value.is_some());
+            for (name, _) in set.filter(|(name, _)| !is_note(name)) {
                 let about = |problem: &str| format!("group {group:?} has {name:?}: {problem}");
                 if Definition::find(GROUP, name).is_none() {
                     let problem =
                         about("this release does not know it, so upgrade every node first");
                     return Err(Failure::invalid("configs", problem));
                 }
-                if let Some(feature) = feature_of(name, value) {
+                if let Some(feature) = feature_of(name) {
                     let needed = Box::pin(self.need_feature(feature, context)).await;
                     needed.map_err(|failure| Failure {
                         message: about(&failure.message),
@@ -260,7 +243,7 @@ mod tests {
     #[test]
     fn what_a_cluster_would_not_obey_is_named_and_the_rest_comes() {
         let settings = [
-            (SHARE_DELAY.name, "1000"),
+            (SHARE_EXHAUSTED.name, "keep"),
             ("imprint.share.later", "on"),
             ("share.delivery.count.limit", "7"),
             ("imprint.set.by.anything", "someone"),
@@ -281,7 +264,7 @@ mod tests {
             panic!("one omission");
         };
         assert!(
-            what.starts_with(r#"imprint.share.delay.ms="1000", imprint.share.later="on", which"#)
+            what.starts_with(r#"imprint.share.exhausted="keep", imprint.share.later="on", which"#)
         );
     }
 }

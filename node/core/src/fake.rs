@@ -5,6 +5,7 @@ mod group;
 
 use super::{CONTROLLER, Core, CoreParts};
 use crate::tasks::reconciler;
+use crate::tests::commit_unchecked;
 use async_trait::async_trait;
 use bytes::Bytes;
 pub use group::FakeGroup;
@@ -13,8 +14,9 @@ use imprint_node_base::{
     config::{NodeConfig, Settings},
     metrics::Metrics,
     request::CallContext,
-    version::{FIRST, LATEST, NodeVersions, VersionBoard},
+    version::{FEATURES, FIRST, LATEST, NodeVersions, SERVED_FROM, VersionBoard},
 };
+use imprint_node_state::controller::{MoveVersion, version_step::comes_by_itself};
 use imprint_node_state::{
     backend::*,
     consumer_groups::Shards,
@@ -244,6 +246,10 @@ impl FakeCluster {
     }
 
     pub async fn start_with(nodes: u64, settings: &Settings) -> Arc<Self> {
+        Self::start_at(SERVED_FROM, nodes, settings).await
+    }
+
+    pub async fn start_at(version: u32, nodes: u64, settings: &Settings) -> Arc<Self> {
         let cluster = Arc::new_cyclic(|cluster| Self {
             nodes: (1..=nodes)
                 .map(|id| {
@@ -289,7 +295,25 @@ impl FakeCluster {
                 .await
                 .expect("registered");
         }
+        cluster.activate(version).await;
         cluster
+    }
+
+    /// Raises the logical version.
+    pub async fn activate(&self, version: u32) {
+        let core = self.core(1);
+        for to in core.controller().versions.active() + 1..=version {
+            let features = FEATURES
+                .iter()
+                .filter(|it| it.since == to && comes_by_itself(it, &core.controller()));
+            let features = features.map(|it| it.name.to_owned()).collect();
+            let step = MoveVersion {
+                from: to - 1,
+                to,
+                features,
+            };
+            commit_unchecked(self, Command::ActivateVersion(step).encode()).await;
+        }
     }
 
     /// Has each node hear from every other one that it runs up to this version.

@@ -386,6 +386,9 @@ impl Health {
         if self.tls.get().is_some_and(NodeTls::has_expired) {
             return Err(expired_certificate(self.node.node_id()));
         }
+        if let Some(why) = self.control.outdated_peer() {
+            return Err(why);
+        }
         self.node
             .check_formed()
             .map_err(|failure| failure.message)?;
@@ -439,6 +442,9 @@ impl Health {
             return Err(format!(
                 "the new cluster is at logical version {active} of {version}: see `imprint cluster features`"
             ));
+        }
+        if let Some(why) = self.control.why_not_served() {
+            return Err(why);
         }
         if self.node.awaits_settings() {
             return Err("this node hasn't exchanged its settings with the controller yet".into());

@@ -146,22 +146,16 @@ impl LocalNode {
         self.batch_limits_up_to(self.batch_sizes().default.bytes)
     }
 
-    /// With the feature `kafka`, only the batch's size bounds its headers.
+    /// Only the batch's size bounds its headers.
     pub(crate) fn batch_limits_up_to(&self, max_batch_bytes: u64) -> BatchLimits {
         let mut limits = BatchLimits {
             max_batch_bytes,
             ..BatchLimits::default()
         };
-        if self
-            .controller
-            .borrow()
-            .versions
-            .is_on(imprint_node_base::version::KAFKA)
-        {
-            let bytes = u32::try_from(limits.batch_bytes()).unwrap_or(u32::MAX);
-            limits.max_user_headers_bytes = limits.max_user_headers_bytes.max(bytes);
-            limits.max_header_field_bytes = limits.max_header_field_bytes.max(bytes);
-        }
+
+        let bytes = u32::try_from(limits.batch_bytes()).unwrap_or(u32::MAX);
+        limits.max_user_headers_bytes = limits.max_user_headers_bytes.max(bytes);
+        limits.max_header_field_bytes = limits.max_header_field_bytes.max(bytes);
         limits
     }
 
@@ -205,6 +199,18 @@ impl LocalNode {
         // The sender is in this core.
         let _ = stopping.wait_for(|stopping| *stopping).await;
         self.shutting_down()
+    }
+
+    /// Waits until the cluster runs a logical version that this binary serves. Safe to cancel.
+    pub async fn until_served(&self) {
+        let mut states = self.controller.clone();
+        if states
+            .wait_for(|state| state.versions.is_served())
+            .await
+            .is_err()
+        {
+            std::future::pending::<()>().await;
+        }
     }
 
     pub(super) fn check_formed(&self) -> Result<(), Failure> {

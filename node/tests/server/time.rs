@@ -59,10 +59,6 @@ struct Nodes {
 
 impl Nodes {
     async fn start(skews_in_days: &[i64]) -> Self {
-        Self::start_at_version(skews_in_days, imprint_node_base::version::LATEST).await
-    }
-
-    async fn start_at_version(skews_in_days: &[i64], version: u32) -> Self {
         let data = tempfile::tempdir().expect("a directory");
         let count = u16::try_from(skews_in_days.len()).expect("a few");
         let ports = ports(count, true).expect("free ports");
@@ -71,7 +67,6 @@ impl Nodes {
             config.storage.retention_check = Duration::from_millis(100);
             config.storage.disk_reserve = Some(0);
             config.forget_groups_after = Some(RETENTION);
-            config.max_version = version;
         }
         let servers: Vec<_> = ports
             .iter()
@@ -339,15 +334,6 @@ async fn a_trickle_expires_with_the_same_files_on_all_replicas() {
     nodes.keep_for_ever().await;
     nodes.append().await;
     nodes.wait_same_files(first_is_gone).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn at_logical_version_2_messages_expire_and_the_last_file_stays() {
-    let mut nodes = Nodes::start_at_version(&[0], 2).await;
-    nodes.append().await;
-    nodes.wait_all_expired().await;
-    sleep(Duration::from_millis(500)).await;
-    assert_eq!(nodes.files()[0].len(), 1);
 }
 
 /// Node 1 has a wrong clock. Leadership moves to it or away from it right after the writes.

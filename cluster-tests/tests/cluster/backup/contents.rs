@@ -258,9 +258,6 @@ async fn what_kafka_clients_set_for_users_comes_back() {
     shell.run(&cluster, "backup vault");
     drop(cluster);
 
-    let older = start(1, &[("IMPRINT_CLUSTER_MAX_VERSION", "3")]).await;
-    shell.expect(&older, "restore vault", 1, "kafka-access");
-    drop(older);
     let cluster = with_kafka().await;
     shell.run(&cluster, "restore vault");
     bindings::check(&cluster).await;

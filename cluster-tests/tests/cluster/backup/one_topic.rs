@@ -341,27 +341,6 @@ async fn a_tiered_topic_is_restored_without_a_bucket() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn logical_version_3_refuses_a_topic_restore_and_the_backup_right() {
-    let cluster = start(1, &[("IMPRINT_CLUSTER_MAX_VERSION", "3")]).await;
-    let shell = Shell::new();
-    copy_fixture(&shell, "backup-v1");
-    shell.expect(
-        &cluster,
-        "restore backup-v1 --allow-open --topic kept",
-        1,
-        "topic-restore",
-    );
-    assert_eq!(cluster.client().admin().list_topics().await.unwrap(), []);
-    shell.run(&cluster, "user create nightly --no-password");
-    shell.expect(
-        &cluster,
-        "acl grant nightly backup --cluster",
-        1,
-        "backup-right",
-    );
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_of_the_consumer_protocol_keeps_its_offsets_and_its_members_are_not_overruled() {
     const NAME: &str = "reconciling";
     let (shell, cluster) = (Shell::new(), Cluster::start_kafka(&[]).await);

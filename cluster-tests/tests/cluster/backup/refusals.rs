@@ -17,14 +17,14 @@ use super::{Shell, add_megabytes, chunks, start};
 async fn bad_backups_and_targets_are_refused_before_anything_changes() {
     let shell = Shell::new();
     let large = ("IMPRINT_LIMITS_MAX_BATCH_BYTES", "8MiB");
-    let cluster = start(1, &[("IMPRINT_CLUSTER_MAX_VERSION", "2"), large]).await;
+    let cluster = start(1, &[large]).await;
     shell.run(&cluster, "topic create log");
     shell.produce(&cluster, "log", &"x".repeat(5_000_000));
     for _ in 0..2 {
         add_megabytes(&cluster, "log", 1).await;
         shell.run(&cluster, "backup vault");
     }
-    shell.expect(&cluster, "restore vault", 1, "FEATURE_INACTIVE");
+
     shell.expect(&cluster, "backup .", 1, "other files");
     let first = chunks(&shell.path("vault")).remove(0);
     std::fs::remove_file(&first).unwrap();

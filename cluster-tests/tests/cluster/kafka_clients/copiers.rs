@@ -13,7 +13,8 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::support::{
-    Process, create_partitioned, installed, java, produce_numbers, read_natively, start_version_4,
+    Process, create_partitioned, installed, java, produce_numbers, read_natively,
+    start_last_release,
 };
 
 const COPIERS: [&str; 2] = ["java", "franz-go"];
@@ -122,8 +123,8 @@ async fn each_number_is_copied_once_across_4_kills() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary and Kafka clients"]
-async fn long_each_number_is_copied_once_from_version_4_on() {
-    copy_across_kills(start_version_4().await, 9).await;
+async fn long_each_number_is_copied_once_across_an_upgrade() {
+    copy_across_kills(start_last_release().await, 9).await;
 }
 
 /// The partitions that the copiers read and write, and those of their coordinators.

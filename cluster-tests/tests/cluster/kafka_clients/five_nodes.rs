@@ -8,7 +8,7 @@ use imprint_corpus::eventually;
 
 use super::cut_off::{Producer, pass};
 use super::support::{Process, java, kcat, run};
-use crate::released::{VERSION_5, binary_in};
+use crate::released::{LAST, binary_in};
 
 /// The `released` nodes run 0.1.5.
 pub async fn start(released: &[u64]) -> Cluster {
@@ -16,10 +16,10 @@ pub async fn start(released: &[u64]) -> Cluster {
     cluster.set(&[("IMPRINT_BALANCE_LEADERS", "false")]);
     cluster.enable_kafka();
     for node in released {
-        cluster.use_binary(*node, binary_in(VERSION_5));
+        cluster.use_binary(*node, binary_in(LAST));
     }
     cluster.start_all().await;
-    cluster.wait_version(5).await;
+    cluster.wait_version(8).await;
     cluster
 }
 

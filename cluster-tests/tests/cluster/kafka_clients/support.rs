@@ -14,7 +14,7 @@ use imprint_corpus::eventually;
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 
-use crate::released::{VERSION_4, binary_in};
+use crate::released::{LAST, binary_in};
 
 pub const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -150,13 +150,13 @@ pub async fn cluster_with(topic: &str) -> Cluster {
     cluster
 }
 
-/// A cluster of 0.1.4, with Kafka listeners. Its upgrade turns on transaction version 2.
-pub async fn start_version_4() -> Cluster {
+/// A cluster of the last release, with Kafka listeners.
+pub async fn start_last_release() -> Cluster {
     let mut cluster = Cluster::prepare().await;
-    (1..=3).for_each(|id| cluster.use_binary(id, binary_in(VERSION_4)));
+    (1..=3).for_each(|id| cluster.use_binary(id, binary_in(LAST)));
     cluster.enable_kafka();
     cluster.start_all().await;
-    cluster.wait_version(4).await;
+    cluster.wait_version(8).await;
     cluster
 }
 

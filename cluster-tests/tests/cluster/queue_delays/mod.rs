@@ -75,23 +75,6 @@ async fn a_long_job_holds_up_no_others_and_waiting_ones_count_as_in_flight() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn version_5_keeps_its_window_and_refuses_the_settings() {
-    let cluster = Cluster::start_with(&[("IMPRINT_CLUSTER_MAX_VERSION", "5")]).await;
-    let member = queue_with(&cluster, "--lock-time 1h --max-in-flight 100");
-    member.produce(0..200).await;
-    member.receive(1).await;
-    finish(&member, 99, Accept).await;
-    assert_eq!(member.poll(1).await, []);
-    for flag in ["--backoff", "--delay"] {
-        let output = cluster.imprint(&["group", "configure", NAME, flag, "1s"]);
-        assert!(
-            String::from_utf8_lossy(&output.stderr).contains("queue-delays"),
-            "{output:?}"
-        );
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_delay_a_release_and_an_expired_lock_each_take_their_time() {
     let cluster = start_one_node(None).await;
     let member = queue_with(&cluster, "--delay 2s --backoff 1s,2s,1h --max-deliveries 3");

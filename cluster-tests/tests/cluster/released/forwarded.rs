@@ -12,8 +12,8 @@ use imprint_corpus::eventually;
 
 use crate::mirror::{ok, wait_state};
 
-/// All that 0.1.4 knows but `join`, which only a new volume sends. Nodes from 0.1.7 on send each other `hash` for `digest`.
-const OPERATIONS: &str = "send poll control describe read_index digest|hash trim group place contents offset_for_epoch \
+/// All that 0.1.4 knows but `join`, which only a new volume sends.
+const OPERATIONS: &str = "send poll control describe read_index hash trim group place contents offset_for_epoch \
     offset_for_time report transfer_leader activity describe_node move_progress transaction verify_transaction abort_producer \
     restore_batches pause_compaction compact history give_up_history probe_bucket purge_objects verify_objects queue";
 /// What 0.1.5 added, apart from [`BETWEEN_LEADERS`].

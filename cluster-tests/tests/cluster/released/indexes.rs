@@ -7,13 +7,13 @@ use imprint_cluster_tests::cluster::{Cluster, binary};
 use imprint_cluster_tests::fixture::transactions::store;
 use imprint_cluster_tests::tamper::files_below;
 
-use super::{LAST, VERSION_6, binary_in};
+use super::{LAST, VERSION_7, binary_in};
 use crate::mirror::ok;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
-async fn a_rollback_to_version_6_with_writes_and_a_second_upgrade_serve_the_same_records() {
-    take_turns(&binary_in(VERSION_6), "6").await;
+async fn a_rollback_to_version_7_with_writes_and_a_second_upgrade_serve_the_same_records() {
+    take_turns(&binary_in(VERSION_7), "7").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

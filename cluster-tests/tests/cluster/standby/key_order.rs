@@ -126,30 +126,6 @@ async fn key_order_comes_with_a_position_even_without_the_setting() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn version_6_refuses_only_the_ordered_queue_until_it_is_upgraded() {
-    let _pair = Cluster::lock_pair();
-    let mut old = one_node(&[QUICK, ("IMPRINT_CLUSTER_MAX_VERSION", "6")]).await;
-    let _main = refuses_only_the_ordered_queue(&old).await;
-    let finding = r#"queue "ordered" would lack its position and its key order"#;
-    wait_says(&old, "mirror status", finding).await;
-    says(
-        &old,
-        &format!("mirror failover {NAME} --dry-run"),
-        1,
-        finding,
-    );
-    let forced = format!("mirror move-group {NAME} --ignore queue-settings");
-    says(&old, &forced, 1, finding);
-
-    assert_eq!(old.stop(1), Some(0));
-    old.set(&[QUICK]);
-    old.start_all().await;
-    ordered::check(&old).await;
-    ok(&old, "mirror promote --link main");
-    ordered::finish(&old).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
 async fn the_released_binary_refuses_only_the_ordered_queue() {
     let (_pair, released) = (Cluster::lock_pair(), binary_in(VERSION_6));

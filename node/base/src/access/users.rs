@@ -175,17 +175,12 @@ impl Users {
     }
 
     /// Whether it holds anything that only a cluster with the feature `kafka-access` can.
-    pub fn needs_kafka_access(&self) -> bool {
+    fn needs_kafka_access(&self) -> bool {
         let mut passwords = self.by_name.values().flat_map(UserRecord::passwords);
         !self.bindings.sorted.is_empty()
             || !self.quotas.is_empty()
             || self.by_name.keys().any(|name| is_sso(name))
             || passwords.any(|record| !record.serves(Hash::Sha256) || !record.serves(Hash::Sha512))
-    }
-
-    pub fn has_backup_grant(&self) -> bool {
-        let mut acls = self.by_name.values().flat_map(|user| &user.acls);
-        acls.any(AclRecord::is_backup)
     }
 
     /// For a backup. A release that would restore the grants and skip the denials refuses these bytes.

@@ -6,10 +6,10 @@ use super::{
     ConfigError, DEFAULT_LISTENER, HostPort, Limits, Listener, LogConfig, LogFormat, LogLevel,
     NodeConfig, Origin, RaftConfig, Settings, StorageConfig, Written,
     keys::{self, Key, Kind, Typed},
-    units,
     written::Text,
 };
 use crate::support::http_client::{http_url, is_loopback};
+use crate::support::units;
 use imprint_proto::ids::NodeId;
 use std::{fmt::Display, path::PathBuf, sync::Arc};
 
@@ -505,6 +505,13 @@ impl Reader<'_> {
 
     /// Values that are fine alone and not together.
     fn contradictions(&mut self, config: &NodeConfig) {
+        let least = crate::version::SERVED_FROM;
+        if config.max_version < least {
+            let problem = format!(
+                "is below {least}, the oldest logical version that this release serves: remove it, or run 0.1.8"
+            );
+            self.refuse(keys::CLUSTER_MAX_VERSION.path, problem);
+        }
         let raft = &config.raft;
         if raft.election_timeout_max <= raft.election_timeout_min {
             let than = units::format_duration(raft.election_timeout_min);

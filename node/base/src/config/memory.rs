@@ -3,9 +3,9 @@
 use super::{
     Origin, Settings, Written,
     keys::{self, Typed},
-    units::format_size,
     written::{Entry, Text},
 };
+use crate::support::units::format_size;
 use std::path::Path;
 
 const MIB: u64 = 1 << 20;

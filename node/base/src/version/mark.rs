@@ -1,46 +1,33 @@
 //! The data directory's version marker: checked at startup before anything is written, and raised during an upgrade.
 
-use super::{EARLIEST, VersionBoard};
+use super::VersionBoard;
 use imprint_raft::datadir::version_mark::{self, FILE_NAME, Mark};
 use imprint_raft::disk::{Io, offloaded};
 use std::path::{Path, PathBuf};
 
 /// Why a node can't run in a directory.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    #[error(
-        "{}: the directory is of logical version {version}, this node runs {EARLIEST} to {latest}: start it with a newer \
-         binary{}", path.display(), if *configured { ", or with a higher cluster.max_version" } else { "" }
-    )]
-    TooNew {
-        path: PathBuf,
-        version: u32,
-        latest: u32,
-        /// The node's configuration keeps it below what the binary could.
-        configured: bool,
-    },
-    #[error(
-        "{}: the directory is of logical version {version}, this binary runs {EARLIEST} at least: start the node with an older \
-         binary until the cluster runs a later version", path.display()
-    )]
-    TooOld { path: PathBuf, version: u32 },
+#[error(
+    "{}: the directory is of logical version {version}, this node runs {latest} at most: start it with a newer binary{}",
+    path.display(), if *configured { ", or with a higher cluster.max_version" } else { "" }
+)]
+pub struct StartError {
+    path: PathBuf,
+    version: u32,
+    latest: u32,
+    /// The node's configuration keeps it below what the binary could.
+    configured: bool,
 }
 
 /// Whether a node that runs versions up to `latest` may start in a directory; `of_binary` is its binary's own latest one.
 pub fn check(mark: Mark, data: &Path, latest: u32, of_binary: u32) -> Result<(), StartError> {
     let path = data.join(FILE_NAME);
     if mark.noted > latest {
-        return Err(StartError::TooNew {
+        return Err(StartError {
             path,
             version: mark.noted,
             latest,
             configured: latest < of_binary && mark.noted <= of_binary,
-        });
-    }
-    if mark.active < EARLIEST {
-        return Err(StartError::TooOld {
-            path,
-            version: mark.active,
         });
     }
     Ok(())

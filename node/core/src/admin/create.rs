@@ -2,7 +2,7 @@
 
 use super::{Admin, topics::invalid};
 use crate::control::refusal;
-use imprint_node_base::{failure::Failure, file_limit, request::CallContext, version::WIDE_TOPICS};
+use imprint_node_base::{failure::Failure, file_limit, request::CallContext};
 use imprint_node_state::controller::{
     Answer, Command, ControllerState, DEFAULT_REPLICATION, TopicRecord, Verdict,
     assignment::{self, Assignments, CreateAssignedTopic},
@@ -31,8 +31,7 @@ impl Admin {
                 self.node.check_min_replication(replicas)?;
             }
             min_insync::check("settings", &create.settings, replicas).map_err(invalid)?;
-            let wide = self.check_wide("partitions", count, count, create.replication, context);
-            Box::pin(wide).await?;
+            self.check_wide("partitions", count, count, create.replication)?;
         }
         let answer = if !assignments.is_empty() {
             self.check_some_alive(&assignments)?;
@@ -62,19 +61,17 @@ impl Admin {
 
     /// Refuses to add `new` partitions to a wide topic without the feature, or if an even share of the replicas would exceed this
     /// node's open-file limit. The nodes would stop once the partitions are written to. This node stands for all.
-    pub(super) async fn check_wide(
+    pub(super) fn check_wide(
         &self,
         field: &str,
         total: u32,
         new: u32,
         replication: u32,
-        context: &CallContext,
     ) -> Result<(), Failure> {
         // The controller refuses what is out of range.
         if total <= MAX_NARROW_PARTITIONS || total > MAX_PARTITIONS_PER_TOPIC {
             return Ok(());
         }
-        self.control.need_feature(WIDE_TOPICS, context).await?;
         let (state, own) = (self.node.controller(), self.node.node_id());
         let nodes = state.placeable_nodes().len().max(1) as u64;
         let replication = match replication {

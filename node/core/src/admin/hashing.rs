@@ -3,7 +3,6 @@
 use super::{
     Admin,
     polled::{POLL_WAIT, Polled},
-    verify::out_of_time,
 };
 use crate::{
     health::LOST_HISTORY_REMEDY, local::read_limits::ReadLimit, routing::leader::read_failure,
@@ -29,7 +28,7 @@ use std::{
     },
     time::Duration,
 };
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// Replicas that a node hashes at a time. Each takes a disk thread; further ones wait.
 pub(super) const MAX_HASHINGS: usize = 32;
@@ -82,19 +81,6 @@ impl Admin {
             bytes_read: job.progress.load(Relaxed),
             digest: digest.map(|digest| digest.encode_to_vec().into()),
         })
-    }
-
-    /// Serves a node of an earlier release, which asks only once.
-    pub(crate) async fn digest_here(
-        &self,
-        replica: Arc<dyn Replica>,
-        upto: u64,
-        deadline: Instant,
-    ) -> Result<v1::ReplicaDigest, Failure> {
-        let digest = Box::pin(self.hash(replica, upto, Arc::default()));
-        timeout_at(deadline, digest)
-            .await
-            .map_err(|_| out_of_time())?
     }
 
     /// Dropping the future stops the reading.

@@ -10,7 +10,6 @@ use imprint_node_state::controller::{
     TopicRecord,
     assignment::{AddAssignedPartitions, Assignments},
     maintenance::AddPartitions,
-    mutation::Mutation,
 };
 use imprint_proto::{envelope, v1};
 use std::sync::Arc;
@@ -54,9 +53,7 @@ impl Admin {
         self.node.check_not_stopping()?;
         check_not_internal(&request.topic)?;
         self.node.check_formed()?;
-        self.control
-            .need_feature(AddPartitions::FEATURE, context)
-            .await?;
+
         self.router.catch_up_with_controller(context).await?;
         let before = self.router.find_topic(&request.topic, context).await?;
         let state = self.node.controller();
@@ -71,7 +68,7 @@ impl Admin {
             return Err(Failure::invalid("total", problem));
         }
         let new = total - previous_total;
-        Box::pin(self.check_wide("total", total, new, before.replication, context)).await?;
+        self.check_wide("total", total, new, before.replication)?;
         let add = AddPartitions {
             topic: request.topic,
             topic_id: before.topic_id,

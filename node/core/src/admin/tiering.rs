@@ -4,10 +4,8 @@ use super::Admin;
 use crate::forwarded;
 use imprint_node_base::{
     failure::{Failure, Reason},
-    object_stores::{Location, Provider},
     request::CallContext,
     support::fan_out::join_all,
-    version::{BUCKET_CUSTODY, TIERING},
 };
 use imprint_node_state::{
     controller::{
@@ -57,16 +55,9 @@ impl Admin {
         context: &CallContext,
     ) -> Result<v1::TieringStatus, Failure> {
         let url = request.url.trim_end_matches('/');
-        let location =
-            tiering::location(url).map_err(|problem| Failure::invalid("url", problem))?;
+        tiering::location(url).map_err(|problem| Failure::invalid("url", problem))?;
         self.prepare_change(context).await?;
-        let is_in_version_4 = match location {
-            Location::Remote(remote) => remote.provider == Provider::S3 && remote.profile.is_none(),
-            Location::Directory(path) => path == url,
-        };
-        if request.copied || !is_in_version_4 {
-            Box::pin(self.control.need_feature(BUCKET_CUSTODY, context)).await?;
-        }
+
         let state = self.node.controller();
         match (
             state.sections.tiering.check_url(url),
@@ -124,7 +115,6 @@ impl Admin {
         self.node.check_not_stopping()?;
         self.node.check_formed()?;
         self.control.wait_all_registered(context).await?;
-        Box::pin(self.control.need_feature(TIERING, context)).await?;
         self.router.catch_up_with_controller(context).await
     }
 

@@ -100,7 +100,7 @@ impl Admin {
         let mut brief = context.clone();
         brief.deadline -= context.left() / 2;
         let initial = settings::ROWS.iter().filter(|row| row.initial.is_some());
-        let initial = initial.chain([&settings::COMPRESS_HISTORY]);
+
         let features: Vec<_> = initial.filter_map(|row| row.feature).collect();
         for feature in features {
             if self.control.is_or_becomes_active(feature) {

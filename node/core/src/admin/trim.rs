@@ -18,7 +18,6 @@ use imprint_node_base::{
     failure::{Failure, Reason, Subreason},
     metrics::TrimCause,
     request::CallContext,
-    version::TOPIC_PROTECTION,
 };
 use imprint_node_state::{
     backend::{LogOffsets, Replica},
@@ -110,9 +109,6 @@ impl Admin {
 
     /// Asks the controller's leader, since this node may not have heard yet that the topic is protected.
     async fn check_unprotected(&self, found: &Found) -> Result<(), Failure> {
-        if !self.control.may_be_active(TOPIC_PROTECTION) {
-            return Ok(());
-        }
         let (state, name) = (self.router.confirm().await?.state(), &found.topic.name);
         let topic = state.topics.get(name);
         let topic = topic.ok_or_else(|| Failure::topic_not_found(name))?;

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     forwarded,
     health::LOST_HISTORY_REMEDY,
-    routing::{leader::read_failure, lookup::Found, query::replica_query},
+    routing::{leader::read_failure, lookup::Found},
 };
 use imprint_node_base::{
     failure::{Failure, Reason},
@@ -44,8 +44,6 @@ const INTERNAL_TRIES: u32 = 3;
 
 /// The timeout of one question to a replica.
 const ASK_TIMEOUT: Duration = Duration::from_secs(55);
-/// The same for a node of an earlier release, which reports no progress.
-const AT_ONCE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// The pause before a replica that is busy, or briefly out of reach, is asked again.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(200);
 /// With less time than this left, the time has run out.
@@ -214,9 +212,6 @@ impl Admin {
                     }
                 }
                 Err(failure) => match failure.reason {
-                    Reason::Unsupported => {
-                        return self.digest_at_once(found, node, upto, context).await;
-                    }
                     Reason::OverloadedCalls => sleep(ASK_AGAIN_AFTER.min(context.left())).await,
                     Reason::PeerUnreachable if may_still_hash => {
                         sleep(ASK_AGAIN_AFTER.min(context.left())).await
@@ -226,29 +221,6 @@ impl Admin {
             }
         }
         Err(out_of_time())
-    }
-
-    /// A node of an earlier release reads all in one call, without a rate limit, and does not stop with its caller.
-    async fn digest_at_once(
-        &self,
-        found: &Found,
-        node: NodeId,
-        upto: u64,
-        context: &CallContext,
-    ) -> Digest {
-        let query = replica_query(found.group(), upto, false);
-        match self
-            .router
-            .query(
-                node,
-                forwarded::digest(&query),
-                &context.within(AT_ONCE_TIMEOUT),
-            )
-            .await
-        {
-            Err(failure) if is_away(&failure) && is_late(context) => Err(out_of_time()),
-            digest => digest,
-        }
     }
 
     /// The digest of the batches of an internal topic, whose snapshots keep its log short.

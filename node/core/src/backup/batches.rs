@@ -20,7 +20,6 @@ use imprint_node_base::{
     failure::{Failure, Reason},
     permits::Wanted,
     request::CallContext,
-    version::PACKED_BATCHES,
 };
 use imprint_node_state::{
     backend::{ProposeError, Replica},
@@ -83,9 +82,7 @@ impl Backups<'_> {
             Allowance::Wait => (Vec::new(), 0),
             Allowance::UpTo(bytes) => (self.admit(&request.batches, found.group().0)?, bytes),
         };
-        if batches.iter().any(AdmittedBatch::is_packed) {
-            Box::pin(self.control.need_feature(PACKED_BATCHES, context)).await?;
-        }
+
         let end_of =
             |batch: &AdmittedBatch| batch.header().base_offset.checked_add(batch.span().into());
         let full_at = self

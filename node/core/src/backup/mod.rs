@@ -25,7 +25,6 @@ use imprint_node_base::{
     access::{Part, Resource, Right, users::Users},
     failure::{Failure, Reason, Subreason},
     request::CallContext,
-    version::{BACKUP_RIGHT, KAFKA_ACCESS, KAFKA_CONFIGS, PACKED_BATCHES, RESTORE, WIDE_TOPICS},
 };
 use imprint_node_state::{
     compaction::Board,
@@ -233,17 +232,9 @@ impl Backups<'_> {
         let begin = self.begin_command(request)?;
         self.node.check_formed()?;
         self.control.wait_all_registered(context).await?;
-        self.control.need_feature(RESTORE, context).await?;
         let widest = begin.topics.iter().map(|t| t.partitions.len()).max();
         let is_wide = widest > Some(settings::MAX_NARROW_PARTITIONS as usize);
-        for feature in features_of(&begin)
-            .into_iter()
-            .chain(is_wide.then_some(WIDE_TOPICS))
-            .chain(packed.then_some(PACKED_BATCHES))
-            .chain(begin.users.needs_kafka_access().then_some(KAFKA_ACCESS))
-            .chain(begin.users.has_backup_grant().then_some(BACKUP_RIGHT))
-            .chain(configs.as_ref().map(|_| KAFKA_CONFIGS))
-        {
+        for feature in features_of(&begin) {
             Box::pin(self.control.need_feature(feature, context)).await?;
         }
         if let Some(configs) = &configs {

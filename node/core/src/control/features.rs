@@ -5,7 +5,7 @@ use imprint_node_base::{
     failure::{Failure, Reason},
     request::CallContext,
     support::btree,
-    version::{FEATURES, LATEST, feature},
+    version::{FEATURES, LATEST, SERVED_FROM, feature},
 };
 use imprint_node_state::controller::{
     Command, SwitchFeature, Verdict,
@@ -60,6 +60,46 @@ impl Control {
         Ok(self.features_status())
     }
 
+    /// Precedes every request of a client that is not about the nodes themselves. It waits for a version that is about to rise.
+    pub async fn need_served_version(&self, context: &CallContext) -> Result<(), Failure> {
+        while !self.node.controller.borrow().versions.is_served() {
+            self.node.check_formed()?;
+            if self.versions.outdated_peer().is_none() {
+                Box::pin(self.router.catch_up_with_controller(context)).await?;
+            }
+            let Some(why) = self.why_not_served() else {
+                break;
+            };
+            let blockers = version_step::blockers(SERVED_FROM, &self.members());
+            let look = Instant::now() + LOOK_EVERY;
+            if look >= context.deadline || !blockers.into_iter().all(Blocker::passes_by_itself) {
+                return Err(Failure::new(Reason::NotReady, why));
+            }
+            _ = timeout_at(look, self.node.until_served()).await;
+        }
+        Ok(())
+    }
+
+    /// Names a peer whose binary keeps this node from serving.
+    pub(crate) fn outdated_peer(&self) -> Option<String> {
+        let is_served = self.node.controller.borrow().versions.is_served();
+        self.versions.outdated_peer().filter(|_| !is_served)
+    }
+
+    /// What keeps the logical version below those that this binary serves, if it is.
+    pub(crate) fn why_not_served(&self) -> Option<String> {
+        let versions = &self.node.controller().versions;
+        let rising = || {
+            let blockers = version_step::blockers(SERVED_FROM, &self.members());
+            let blockers = String::from_iter(blockers.iter().map(|it| format!("; {it}")));
+            format!(
+                "this node knows of logical version {} and serves from {SERVED_FROM}, which comes once every node is up{blockers}",
+                versions.active()
+            )
+        };
+        (!versions.is_served()).then(|| self.versions.outdated_peer().unwrap_or_else(rising))
+    }
+
     /// For what needs a feature. Where that is about to become active, as in a cluster that has only just formed, it is waited
     /// for.
     ///
@@ -109,12 +149,6 @@ impl Control {
 
     pub fn is_or_becomes_active(&self, name: &str) -> bool {
         self.node.controller().versions.is_on(name) || self.is_on_its_way(name, None)
-    }
-
-    /// As [`Control::is_or_becomes_active`], also on a node whose state is outdated: each persists a version before it is activated.
-    pub fn may_be_active(&self, name: &str) -> bool {
-        let noted = self.versions.own().noted;
-        self.is_or_becomes_active(name) || feature(name).is_some_and(|it| it.since <= noted)
     }
 
     /// Whether nothing holds a feature up that won't pass by itself. `lost` is a node that nothing will wait for.

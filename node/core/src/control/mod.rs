@@ -118,7 +118,7 @@ impl Control {
 
     /// Has the controller apply a mutation, and returns its reply. It waits for the mutation's feature, and retries
     /// after an unknown outcome, so the mutation must be idempotent.
-    pub(crate) async fn mutate<M: Mutation>(
+    pub async fn mutate<M: Mutation>(
         &self,
         mutation: M,
         context: &CallContext,

@@ -1,12 +1,7 @@
 //! Gives the controller the facts that it places replicas by.
 
 use super::Control;
-use imprint_node_base::{
-    config::keys,
-    failure::Failure,
-    request::CallContext,
-    version::{KAFKA_ADMIN, PLACEMENT},
-};
+use imprint_node_base::{config::keys, failure::Failure, request::CallContext};
 use imprint_node_state::controller::{
     ControllerState, DEFAULT_REPLICATION, assignment::PinLeaders, maintenance::SetDownNodes,
 };
@@ -27,13 +22,12 @@ impl Control {
             let _ = tokio::time::timeout(RACKS_WITHIN.min(context.left() / 2), known).await;
         }
         let (state, down) = (self.node.controller(), self.down_nodes());
-        if state.versions.is_on(PLACEMENT) && state.sections.placement.down != down.nodes {
+        if state.sections.placement.down != down.nodes {
             self.mutate(down, context).await?;
         }
         Ok(())
     }
 
-    /// Does nothing before the feature, when leader balance knows no preferred leaders.
     pub(crate) async fn pin_leaders(
         &self,
         mut partitions: BTreeSet<u64>,
@@ -42,7 +36,7 @@ impl Control {
     ) -> Result<(), Failure> {
         let state = self.node.controller();
         partitions.retain(|id| state.is_pinned(*id) != pinned);
-        if state.versions.is_on(KAFKA_ADMIN) && !partitions.is_empty() {
+        if !partitions.is_empty() {
             self.mutate(PinLeaders { partitions, pinned }, context)
                 .await?;
         }

@@ -119,7 +119,7 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<(Command, Option<ClassicCommand>), Failure> {
         let v1::BackupOffsets { topic, offsets, .. } = request.topic.unwrap_or_default();
-        self.check_may_store(&request.group)?;
+        check::offsets_group(&request.group)?;
         check::restored(&request.group, &offsets)?;
         let last = offsets.iter().map(|one| one.partition).max().unwrap_or(0);
         let restore = (request.backup_id.as_str(), request.topic_id);
@@ -129,7 +129,7 @@ impl Coordinator {
         let end_of = |index| state.sections.restore.end_of(&topic, index);
         let (mut sought, mut negative) = (Vec::new(), Vec::new());
         for one in &offsets {
-            let (offset, metadata) = self.decode_copied(one.next_offset, &one.metadata);
+            let (offset, metadata) = signed_offset::decode(one.next_offset, &one.metadata);
             sought.push(NewOffset {
                 partition: one.partition,
                 next_offset: one

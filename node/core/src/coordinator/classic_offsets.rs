@@ -2,11 +2,9 @@
 
 use super::{Coordinator, check, members::facts, no_group};
 use crate::routing::lookup::all_partitions;
-use imprint_mirror::signed_offset;
 use imprint_node_base::{
     failure::{Failure, Reason},
     request::CallContext,
-    version::KAFKA_PARITY,
 };
 use imprint_node_state::consumer_groups::{
     Group, GroupsState,
@@ -40,7 +38,7 @@ impl Coordinator {
         offsets: Vec<(&str, ClassicOffset)>,
         context: &CallContext,
     ) -> Result<OffsetResults, Failure> {
-        self.check_may_store(group)?;
+        check::offsets_group(group)?;
         let coordinator = self.local_coordinator_unchecked(group, context).await?;
         let (topics, mut results) = self.resolve_offsets(offsets, context).await?;
         if topics.is_empty() {
@@ -79,34 +77,6 @@ impl Coordinator {
         Ok(results)
     }
 
-    /// Whether a group of this name may get offsets. Older nodes could neither delete nor restore the group "".
-    pub(super) fn check_may_store(&self, group: &str) -> Result<(), Failure> {
-        if group.is_empty() && !self.node.controller().versions.is_on(KAFKA_PARITY) {
-            return Err(Failure::invalid(
-                "group",
-                "the empty id needs logical version 6",
-            ));
-        }
-        check::offsets_group(group)
-    }
-
-    /// While older nodes may run, a negative offset only deletes the committed one.
-    fn storable(&self, mut offset: ClassicOffset) -> ClassicOffset {
-        offset
-            .negative
-            .take_if(|_| !self.node.controller().versions.is_on(KAFKA_PARITY));
-        offset
-    }
-
-    /// An offset of a backup or a source, and its metadata. While older nodes may run, a negative one is 0, which skips nothing.
-    pub(crate) fn decode_copied<'a>(&self, offset: u64, metadata: &'a str) -> (i64, &'a str) {
-        let (offset, metadata) = signed_offset::decode(offset, metadata);
-        match self.node.controller().versions.is_on(KAFKA_PARITY) {
-            true => (offset, metadata),
-            false => (offset.max(0), metadata),
-        }
-    }
-
     /// The valid offsets by topic, and for each given offset whether it is among them. A topic whose metadata is all too long
     /// is there without offsets, so that the group still checks the member.
     pub async fn resolve_offsets(
@@ -129,7 +99,7 @@ impl Coordinator {
                     offsets: Vec::new(),
                 });
             check::metadata(&offset.metadata)?;
-            entry.offsets.push(self.storable(offset));
+            entry.offsets.push(offset);
             Ok(())
         });
         let results = results.collect();

@@ -10,7 +10,6 @@ use imprint_node_base::{
     failure::{Failure, Reason},
     request::CallContext,
     support::{btree, pattern::Pattern},
-    version::{CONSUMER_PROTOCOL, SHARE_GROUPS},
 };
 use imprint_node_state::{
     consumer_groups::{
@@ -52,11 +51,6 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<Reconciled, Failure> {
         check::consumer_heartbeat(&beat)?;
-        let feature = match beat.is_share() {
-            true => SHARE_GROUPS,
-            false => CONSUMER_PROTOCOL,
-        };
-        Box::pin(self.control.need_feature(feature, context)).await?;
         let coordinator = self.local_coordinator(&beat.group, context).await?;
         let (session, interval) = self.member_timeouts(&beat);
         beat.session_timeout_ms = u32::try_from(session.as_millis()).unwrap_or(u32::MAX);

@@ -6,7 +6,7 @@
 use super::{Coordinator, expiry::Expiry, lags, leader::GroupCoordinator, members::facts};
 use bytes::Bytes;
 use futures_util::future::join_all;
-use imprint_node_base::version::{CAPACITY, KAFKA_PARITY, READER_SAFEGUARDS, SESSION_HANDOVER};
+use imprint_node_base::version::READER_SAFEGUARDS;
 use imprint_node_state::{
     consumer_groups::{
         Command, FollowTopics, Group, GroupLimits, GroupsState, Protocol, TICK, TopicFacts,
@@ -82,14 +82,11 @@ impl Coordinator {
         let controller = self.node.controller();
         coordinator.shard.read(|state| {
             let mut limits = GroupLimits::of(&self.node.settings);
-            if state.has_kafka_parity() || controller.versions.is_on(KAFKA_PARITY) {
-                limits.kafka_parity = true;
-                limits.migration = MigrationPolicy::of(&self.node.settings);
-            }
+            limits.kafka_parity = true;
+            limits.migration = MigrationPolicy::of(&self.node.settings);
             limits.notes_partitions =
                 state.notes_partitions() || controller.versions.is_on(READER_SAFEGUARDS);
-            (controller.versions.is_on(CAPACITY) && state.limits() != Some(limits))
-                .then(|| limits.encode())
+            (state.limits() != Some(limits)).then(|| limits.encode())
         })
     }
 }
@@ -125,7 +122,7 @@ impl Tick<'_> {
     async fn expire(&self) {
         let shard = &self.coordinator.shard;
         let now_ms = self.service.shards.clock.now_ms();
-        let hands_over = (self.service.node.controller().versions).is_on(SESSION_HANDOVER);
+
         let commands = {
             let mut sessions = shard.sessions.lock();
             let Some(sessions) = sessions.as_mut() else {
@@ -133,9 +130,8 @@ impl Tick<'_> {
             };
             shard.read(|state| {
                 let mut commands = sessions.timeouts(state, now_ms);
-                let silences = hands_over.then(|| sessions.silences(state, now_ms));
-                let changed = silences.filter(|silences| *silences != state.silences);
-                commands.extend(changed.map(|silences| silences.encode()));
+                let silences = sessions.silences(state, now_ms);
+                commands.extend((silences != state.silences).then(|| silences.encode()));
                 commands
             })
         };

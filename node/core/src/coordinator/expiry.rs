@@ -124,7 +124,7 @@ impl<'a> Expiry<'a> {
             let groups = state.groups().iter();
             let idle = groups.filter(|(_, group)| self.is_idle(group, controller, now));
             let (empty, idle): (Vec<_>, Vec<_>) = idle.partition(|(_, group)| group.is_empty());
-            // Before logical version 4 there are no limits, and room for only 10,000 groups.
+            // Until the log has an entry with limits, it has space for only 10,000 groups.
             let (chosen, cause) = match self.forget_after().is_none() && state.limits().is_some() {
                 true => (state.choose_evictions(idle, &starts), Cause::Evicted),
                 false => (idle, Cause::Expired),

@@ -20,8 +20,8 @@ pub(crate) struct StoreMode {
     pub order: u64,
     pub is_move: bool,
     pub overwrites: bool,
-    /// Copies follow resets and deletions, which needs logical version 6.
-    pub has_safeguards: bool,
+    /// A group with a position of its own keeps all its positions.
+    pub spares_group: bool,
     /// The positions don't tell whether a queue is ordered, so it stays as it is.
     pub keeps_key_order: bool,
 }
@@ -32,7 +32,7 @@ impl Coordinator {
         command: &MirrorOffsets,
         context: &CallContext,
     ) -> Result<(), Failure> {
-        self.check_may_store(&command.group)?;
+        check::offsets_group(&command.group)?;
         let mut offsets = command.topics.iter().flat_map(|topic| &topic.offsets);
         offsets.try_for_each(|offset| check::metadata(&offset.metadata))?;
         let partition = self.group_place_or_make(&command.group, context).await?;

@@ -43,7 +43,6 @@ pub(crate) use offsets::OFFSETS_PER_COMMAND;
 
 use super::{
     Base,
-    control::Control,
     fetch::Fetch,
     forwarded::{self, Source},
     local::LocalNode,
@@ -60,7 +59,6 @@ use imprint_node_base::{
     failure::{Failure, Reason},
     request::CallContext,
     support::fan_out::join_all,
-    version::{CONSUMER_GROUPS, KAFKA},
 };
 use imprint_node_state::{
     backend::Replica,
@@ -85,7 +83,6 @@ pub struct Coordinator {
     node: Arc<LocalNode>,
     router: Arc<Router>,
     fetch: Arc<Fetch>,
-    control: Arc<Control>,
     shards: Arc<Shards>,
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
@@ -104,7 +101,6 @@ impl Coordinator {
             node: Arc::clone(base.node),
             router: Arc::clone(base.router),
             fetch: Arc::clone(fetch),
-            control: Arc::clone(base.control),
             shards: Arc::clone(&base.parts.shards),
             clock: Arc::clone(&base.parts.clock),
             entropy: Arc::clone(&base.parts.entropy),
@@ -240,10 +236,6 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<v1::SeekGroupResponse, Failure> {
         check::seek(&request)?;
-        // Older nodes could neither describe nor delete a group with such a name.
-        if !self.node.controller().versions.is_on(KAFKA) {
-            check::group(&request.group)?;
-        }
         // A dry run must not create the offsets topic.
         if request.dry_run && self.groups_topic(context).await?.is_none() {
             return self.seek_here(None, request, context).await;
@@ -324,9 +316,7 @@ impl Coordinator {
     ) -> Result<Option<Arc<TopicRecord>>, Failure> {
         self.node.check_not_stopping()?;
         self.node.check_formed()?;
-        if !self.node.controller().topics.contains_key(GROUPS_TOPIC) {
-            self.control.need_feature(CONSUMER_GROUPS, context).await?;
-        }
+
         self.host.topic::<GroupsState>(context).await
     }
 

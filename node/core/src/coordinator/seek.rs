@@ -8,7 +8,6 @@ use crate::routing::{lookup::Found, position::check_not_future};
 use imprint_node_base::{
     failure::{Failure, Reason},
     request::CallContext,
-    version::RECORD_TIME_SEEK,
 };
 use imprint_node_state::forward::ops::PlaceState;
 use imprint_proto::v1::{self, position::At};
@@ -129,7 +128,6 @@ impl Coordinator {
         let search = |context| Box::pin(self.fetch.offset_of_record_time(found, time_us, context));
         let mut by_record_time = None;
         if seek.by_record_time {
-            self.control.need_feature(RECORD_TIME_SEEK, context).await?;
             offset = search(context).await?;
             by_record_time = Some(offset);
         } else if let Some(showing) = &seek.showing {

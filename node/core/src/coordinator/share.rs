@@ -11,7 +11,6 @@ use imprint_node_base::{
     config::keys,
     failure::{Failure, Reason},
     request::CallContext,
-    version::SHARE_GROUPS,
 };
 use imprint_node_state::consumer_groups::{
     GroupsState,
@@ -55,7 +54,6 @@ impl Coordinator {
             ..v1::JoinGroupRequest::default()
         };
         check::share_join(&request)?;
-        Box::pin(self.control.need_feature(SHARE_GROUPS, context)).await?;
         let place = self.group_place_or_make(&worker.group, context).await?;
         let call = GroupCall::JoinShare(request);
         self.ask_group::<()>(&place, call, context).await?;
@@ -70,7 +68,6 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<(), Failure> {
         check::share_member(group, member_id)?;
-        Box::pin(self.control.need_feature(SHARE_GROUPS, context)).await?;
         let Some(place) = self.group_place(group, context).await? else {
             return Ok(());
         };
@@ -100,7 +97,6 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<(), Failure> {
         check::any_group(group)?;
-        Box::pin(self.control.need_feature(SHARE_GROUPS, context)).await?;
         let topic = Box::pin(self.host.topic_or_create::<GroupsState>(context)).await?;
         let call = GroupCall::MakeShare(group.to_owned());
         self.ask_group(&place_in(topic, group), call, context).await
@@ -113,7 +109,6 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<(), Failure> {
         check::any_group(group)?;
-        Box::pin(self.control.need_feature(SHARE_GROUPS, context)).await?;
         let place = self.known_group_place(group, context).await?;
         let call = GroupCall::CheckIdleShare(group.to_owned());
         self.ask_group(&place, call, context).await

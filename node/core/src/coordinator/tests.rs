@@ -12,7 +12,6 @@ use crate::coordinator::driver;
 use imprint_node_base::{
     failure::{Failure, Reason},
     request::CallContext,
-    version::FIRST,
 };
 use imprint_node_state::{
     consumer_groups::{GROUPS_TOPIC, classic::Identity, partition_of},
@@ -620,24 +619,6 @@ async fn clients_leave_the_groups_topic_alone() {
     };
     let refused = core.call(request, &context()).await.expect_err("no name");
     assert_eq!(refused.reason, Reason::InvalidArgument);
-}
-
-#[tokio::test(start_paused = true)]
-async fn without_the_feature_there_are_no_groups() {
-    let cluster = FakeCluster::start(3).await;
-    create(&cluster, 1, "t", 1, 3).await;
-    cluster.say_versions(FIRST);
-    let request = v1::JoinGroupRequest {
-        group: "g".into(),
-        member_id: "a".into(),
-        topics: vec!["t".into()],
-        ..v1::JoinGroupRequest::default()
-    };
-    let refused = cluster.core(1).call(request, &context()).await;
-    assert_eq!(
-        refused.expect_err("inactive").reason,
-        Reason::FeatureInactive
-    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -80,8 +80,7 @@ impl Fetch {
         })
     }
 
-    /// The first record whose own timestamp is at least this, or else the high watermark. A leader before logical version 5 that is
-    /// another node refuses.
+    /// The first record whose own timestamp is at least this, or else the high watermark.
     pub async fn offset_of_record_time(
         &self,
         found: &Found,

@@ -24,7 +24,7 @@ use imprint_node_base::{
     failure::{Failure, Reason},
     request::CallContext,
     support::btree,
-    version::{DEFAULT_REPLICATION, FORMER_REPLICATION, MEMBERSHIP},
+    version::DEFAULT_REPLICATION,
 };
 use imprint_node_state::controller::{
     Command, ControllerState,
@@ -123,7 +123,6 @@ impl Membership {
     ) -> Result<Arc<ControllerState>, Failure> {
         self.node.check_not_stopping()?;
         self.node.check_formed()?;
-        Box::pin(self.control.need_feature(MEMBERSHIP, context)).await?;
         self.current_state(context).await
     }
 
@@ -263,7 +262,6 @@ impl Membership {
                 let problem = "cannot be combined with a topic or a replication factor";
                 return Err(Failure::invalid("restore_all", problem));
             }
-            Box::pin(self.control.need_feature(FORMER_REPLICATION, context)).await?;
             let plan = |planner: &Planner<'_>| planner.restoration();
             return self.start(&state, &plan, None, dry_run, context).await;
         }

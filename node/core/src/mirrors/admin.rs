@@ -8,7 +8,7 @@ use futures_util::future::OptionFuture;
 use imprint_node_base::{
     failure::{Failure, Subreason},
     request::CallContext,
-    version::{LINK_DEFAULTS, MIRROR_SAFEGUARDS},
+    version::LINK_DEFAULTS,
 };
 use imprint_node_state::{
     controller::{
@@ -73,11 +73,7 @@ impl Mirrors {
             let problem = format!("{} ms is in the future", spec.from_ms);
             return Err(Failure::invalid("from_timestamp_ms", problem));
         }
-        if spec.from_ms > 0 {
-            self.control
-                .need_feature(MIRROR_SAFEGUARDS, context)
-                .await?;
-        }
+
         if spec.tiered && state.sections.tiering.url.is_none() {
             return Err(Failure::invalid("tiered", NO_BUCKET));
         }

@@ -7,6 +7,7 @@ use super::{
 };
 use crate::{CONTROLLER, coordinator::OFFSETS_PER_COMMAND};
 use imprint_mirror::GroupOffset;
+use imprint_mirror::signed_offset;
 use imprint_node_base::failure::Failure;
 use imprint_node_state::{
     consumer_groups::{
@@ -82,7 +83,7 @@ impl Mirrors {
             order: 2 * now + u64::from(is_final),
             is_move: false,
             overwrites: false,
-            has_safeguards: self.has_safeguards(),
+            spares_group: true,
             keeps_key_order: false,
         }
     }
@@ -128,9 +129,7 @@ impl Mirrors {
                 .await?;
             }
             let capped = |one: &GroupOffset| {
-                let (offset, metadata) = self
-                    .coordinator
-                    .decode_copied(one.next_offset, &one.metadata);
+                let (offset, metadata) = signed_offset::decode(one.next_offset, &one.metadata);
                 let end = i64::try_from(ends[one.partition as usize]).unwrap_or(i64::MAX);
                 ClassicOffset::new(one.partition, offset.min(end), -1, metadata)
             };
@@ -140,13 +139,12 @@ impl Mirrors {
             ));
         }
         // Such a group is followed in each partition in which it has no position of its own.
-        let has_safeguards =
-            mode.has_safeguards && (mode.is_move || !self.runs_on_both_sides(&group.name, ends));
+        let spares_group = mode.is_move || !self.runs_on_both_sides(&group.name, ends);
         self.commit_copies(
             &group.name,
             chunks,
             StoreMode {
-                has_safeguards,
+                spares_group,
                 ..mode
             },
         )
@@ -220,7 +218,7 @@ impl Mirrors {
                 overwrites: mode.overwrites,
                 new_topics: new.map(|one| one.topic.topic_id).collect(),
                 topics,
-                spares_group: mode.has_safeguards,
+                spares_group: mode.spares_group,
             };
             Box::pin(self.coordinator.mirror_offsets(&command, &node_context())).await?;
         }

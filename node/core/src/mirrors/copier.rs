@@ -26,7 +26,7 @@ use imprint_node_base::{
     permits::{Permit, Wanted},
 };
 use imprint_node_state::{
-    backend::{Lane, Replica},
+    backend::{ProposalPipeline, Replica},
     controller::{
         ControllerState,
         mirrors::{
@@ -250,7 +250,7 @@ impl Copier<'_> {
     /// Returns false if the mirror has stopped following. `goal` is the source's earliest high watermark that is not reached yet.
     async fn append(
         &self,
-        pipeline: &mut dyn Lane,
+        pipeline: &mut dyn ProposalPipeline,
         pending: PendingAppend,
         goal: &mut Option<(u64, Instant)>,
     ) -> Result<bool, Failure> {

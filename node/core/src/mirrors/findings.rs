@@ -97,7 +97,7 @@ codes! {
     HiddenTopics = "hidden-topics", [Promote: Ignore, Failover: Ignore],
         "An ACL at the source hides topics from the link's user.";
     KeyOrder = "key-order", [MoveGroup: None, Promote: AbandonGroup, Failover: Ignore],
-        "A queue has key order or kept messages, which need logical version 7 or 9 here.";
+        "A queue has kept messages, which need logical version 9 here.";
     Lag = "lag", [Promote: None],
         "Records are on their way from the source. A failover loses them.";
     LeftOut = "left-out", [MoveGroup: None, Promote: AbandonGroup, Failover: Ignore],

@@ -18,7 +18,6 @@ use imprint_node_base::{
     config::keys,
     failure::{Failure, Reason},
     request::CallContext,
-    version::SOURCE_GROUPS,
 };
 use imprint_node_state::{
     consumer_groups::mirrored::{FollowGroup, STALE},
@@ -116,7 +115,6 @@ impl Mirrors {
         let (patterns, access) = (&request.groups, &self.node.access);
         check_count(patterns)?;
         let state = self.fresh_state(context).await?;
-        self.control.need_feature(SOURCE_GROUPS, context).await?;
         let selection = v1::MirrorSelection {
             link: request.link.clone(),
             topics: Vec::new(),

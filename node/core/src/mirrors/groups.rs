@@ -2,9 +2,7 @@
 
 use super::{Mirrors, StoreMode, contains_topic, node_context, sync::with_deadline};
 use imprint_mirror::{GroupOffset, GroupQuery, SourceGroup};
-use imprint_node_base::{
-    failure::Failure, request::CallContext, support::btree, version::SOURCE_GROUPS,
-};
+use imprint_node_base::{failure::Failure, request::CallContext, support::btree};
 use imprint_node_state::{
     controller::{ControllerState, mirrors::topics::MirrorName},
     queues::Queue,
@@ -127,7 +125,7 @@ impl Mirrors {
         mirrors: &[MirrorName],
         mode: StoreMode,
     ) -> Result<LocalGroups, Failure> {
-        if !mode.has_safeguards || Bug::MirrorKeepsDeletedOffsets.is_planted() {
+        if Bug::MirrorKeepsDeletedOffsets.is_planted() {
             return Ok(LocalGroups::new());
         }
         let context = &node_context();
@@ -138,11 +136,8 @@ impl Mirrors {
         Ok(copies)
     }
 
-    /// The groups that have members or positions of their own here, whether or not a source has them. None before logical version 7.
+    /// The groups that have members or positions of their own here, whether or not a source has them.
     pub(super) async fn unfollowed(&self, context: &CallContext) -> Result<LocalGroups, Failure> {
-        if !self.node.controller().versions.is_on(SOURCE_GROUPS) {
-            return Ok(LocalGroups::new());
-        }
         let mut groups = Box::pin(self.coordinator.unfollowed(context)).await?;
         groups.extend(Box::pin(self.queues.unfollowed(context)).await?);
         Ok(by_name(groups, |_| true))

@@ -55,12 +55,7 @@ use super::{
 };
 use imprint_mirror::{Reader, Seams};
 use imprint_node_base::{
-    config::keys,
-    failure::Failure,
-    permits::Budget,
-    request::CallContext,
-    support::btree,
-    version::{MIRROR_SAFEGUARDS, MIRRORING},
+    config::keys, failure::Failure, permits::Budget, request::CallContext, support::btree,
 };
 use imprint_node_state::controller::{
     ControllerState,
@@ -261,7 +256,6 @@ impl Mirrors {
     async fn fresh_state(&self, context: &CallContext) -> Result<Arc<ControllerState>, Failure> {
         self.node.check_not_stopping()?;
         self.node.check_formed()?;
-        self.control.need_feature(MIRRORING, context).await?;
         self.router.catch_up_with_controller(context).await?;
         Ok(self.node.controller())
     }
@@ -275,10 +269,6 @@ impl Mirrors {
             self.node.batch_sizes().ceiling.for_dead_letter().bytes,
             self.max_inflated_bytes(),
         )
-    }
-
-    fn has_safeguards(&self) -> bool {
-        self.node.controller().versions.is_on(MIRROR_SAFEGUARDS)
     }
 
     /// A reader of a mirror's partition at the source.

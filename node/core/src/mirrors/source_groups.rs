@@ -14,7 +14,7 @@ use imprint_mirror::{GroupOffset, SourceGroup};
 use imprint_node_base::{
     failure::{Failure, Subreason},
     support::btree,
-    version::{LINK_DEFAULTS, SOURCE_GROUPS},
+    version::LINK_DEFAULTS,
 };
 use imprint_node_state::{
     controller::{
@@ -177,13 +177,12 @@ impl GroupsRead<'_> {
 }
 
 impl Mirrors {
-    /// Does nothing before logical version 7.
     pub(super) async fn note_groups(
         &self,
         link: &str,
         mut changes: &[SourceGroupChange],
     ) -> Result<(), Failure> {
-        while !changes.is_empty() && self.node.controller().versions.is_on(SOURCE_GROUPS) {
+        while !changes.is_empty() {
             let mut bytes = 0;
             let fitting = changes.iter().take_while(|change| {
                 bytes += change.record.bytes(&change.group);

@@ -28,7 +28,6 @@ const SURVEY_AGAIN_AFTER: Duration = Duration::from_millis(250);
 
 /// Stands among the skipped topics for those whose names the link's user may not learn.
 pub(super) const HIDDEN_TOPICS: &str = "*";
-/// Stored as the reason of a halt.
 const GONE: &str = "the topic was deleted at the source, or the link's user may not describe it";
 
 pub(super) type SkippedTopics = BTreeMap<String, String>;
@@ -126,14 +125,24 @@ async fn survey_with_hidden(
     Ok(survey)
 }
 
-/// Whether a mirror has halted because the source no longer has its topic.
-pub(super) fn is_gone(halt: &Halt) -> bool {
-    halt.reason == GONE
+/// What became of the source's topic when its mirror halted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum HaltKind {
+    Gone,
+    Recreated,
+    /// The topic is still there.
+    Other,
 }
 
-/// Whether a mirror has halted because its name is that of another topic at the source now.
-pub(super) fn is_recreated(halt: &Halt) -> bool {
-    halt.reason.contains(RECREATED)
+impl HaltKind {
+    /// Every release stores only the reason, so its words are a format.
+    pub fn of(halt: &Halt) -> Self {
+        match &*halt.reason {
+            GONE => Self::Gone,
+            reason if reason.contains(RECREATED) => Self::Recreated,
+            _ => Self::Other,
+        }
+    }
 }
 
 /// Why a link does not copy a topic that its patterns match.
@@ -471,5 +480,31 @@ impl Mirrors {
             at_us,
         };
         self.control.mutate(sync, &context).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reasons_that_releases_have_stored_keep_their_kinds() {
+        for (reason, kind) in [
+            (
+                "the topic was deleted at the source, or the link's user may not describe it",
+                HaltKind::Gone,
+            ),
+            (
+                "the topic was deleted and created again at the source: its id is 7, not 3",
+                HaltKind::Recreated,
+            ),
+            ("the source's log has diverged", HaltKind::Other),
+        ] {
+            let halt = Halt {
+                reason: reason.to_owned(),
+                is_final: false,
+            };
+            assert_eq!(HaltKind::of(&halt), kind);
+        }
     }
 }

@@ -148,12 +148,6 @@ impl Mirrors {
             .await?;
         let open = lasting(&client, state, mirrors, report).await;
         let warning = (!open.is_empty()).then(|| warning(link, &open, report));
-        if !self.has_safeguards() {
-            // Nothing would remember the transaction until its timeout.
-            return Ok(Vec::from_iter(
-                warning.map(|one| one.refuses(Step::Promote)),
-            ));
-        }
         let mut findings = Vec::from_iter(warning.map(|one| one.delays(Step::Promote)));
         for name in mirrors {
             let own = open.iter().filter(|(_, one)| one.topic == name.name);

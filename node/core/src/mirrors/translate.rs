@@ -4,8 +4,8 @@ use imprint_mirror::Configs;
 use imprint_node_state::controller::{
     configs::{self, Definition, PREFIX},
     settings::{
-        self, COMPACTION, MAX_BATCH_BYTES, PARTITIONER, PROTECTED, RETENTION_IN_KAFKA_BYTES,
-        RETENTION_MS, ROWS, SEGMENT_BYTES, SEGMENT_MS, Settings, TRANSACTIONS, TopicSettings,
+        self, COMPACTION, MAX_BATCH_BYTES, PARTITIONER, RETENTION_IN_KAFKA_BYTES, RETENTION_MS,
+        ROWS, SEGMENT_BYTES, SEGMENT_MS, Settings, TRANSACTIONS, TopicSettings,
     },
 };
 
@@ -71,13 +71,6 @@ pub(super) fn translate(configs: &Configs, local: &LocalLimits<'_>) -> Translate
             "{}={ms} counts from the promotion or a record's later arrival, not from its timestamp",
             RETENTION_MS.kafka.unwrap_or_default()
         ));
-    }
-    if !(local.is_on)(imprint_node_base::version::MIRROR_SAFEGUARDS) {
-        out.settings.remove(RETENTION_IN_KAFKA_BYTES.name);
-    }
-    if !(local.is_on)(imprint_node_base::version::TOPIC_PROTECTION) && source.protected {
-        out.settings.remove(PROTECTED.name);
-        out.note_not_copied(PROTECTED.name, "true", "it needs logical version 7");
     }
     if !(local.is_on)(imprint_node_base::version::TOPIC_PARTITIONER)
         && let Some(name) = out.settings.remove(PARTITIONER.name)

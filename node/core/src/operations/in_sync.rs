@@ -5,7 +5,7 @@ use super::{
     tracker::{SAMPLE_EVERY, SyncReport},
 };
 use crate::{Found, forwarded};
-use imprint_node_base::{request::CallContext, version::KAFKA_PARITY};
+use imprint_node_base::request::CallContext;
 use imprint_proto::ids::NodeId;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -52,12 +52,9 @@ impl Operations {
         {
             return Arc::clone(report);
         }
-        let mut report = Arc::default();
-        if self.node.controller().versions.is_on(KAFKA_PARITY) {
-            let (call, context) = (forwarded::sync_report(&()), CallContext::node(ASK_TIMEOUT));
-            let reply = Box::pin(self.router.query(leader, call, &context)).await;
-            report = Arc::new(reply.unwrap_or_default());
-        }
+        let (call, context) = (forwarded::sync_report(&()), CallContext::node(ASK_TIMEOUT));
+        let reply = Box::pin(self.router.query(leader, call, &context)).await;
+        let report = Arc::new(reply.unwrap_or_default());
         *cached = Some((Instant::now(), Arc::clone(&report)));
         report
     }

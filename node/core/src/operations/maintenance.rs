@@ -10,7 +10,6 @@ use imprint_node_base::{
     request::CallContext,
     support::btree,
     tls::unusable_files,
-    version::PLACEMENT,
 };
 use imprint_node_state::controller::{maintenance::SetDrained, placement::nodes_of};
 use imprint_proto::{
@@ -47,7 +46,6 @@ impl Operations {
     ) -> Result<v1::DrainStatus, Failure> {
         let node_id = request.node_id;
         self.check_members(&[node_id], context).await?;
-        self.control.need_feature(PLACEMENT, context).await?;
         let mut checked = self.node.controller().sections.placement.drained.clone();
         let is_new = checked.insert(node_id);
         if is_new && !request.force {

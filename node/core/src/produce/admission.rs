@@ -14,7 +14,6 @@ use imprint_node_base::{
     failure::{Failure, Reason},
     permits::{AppendPermit, Wanted},
     request::CallContext,
-    version::PACKED_BATCHES,
 };
 use imprint_node_state::controller::{
     ControllerState, is_internal,
@@ -112,8 +111,7 @@ impl Produce {
         found: &Found,
         settings: &TopicSettings,
     ) -> Option<Compression> {
-        let is_active = self.node.controller().versions.is_on(PACKED_BATCHES);
-        (is_active && !is_internal(&found.topic.name)).then_some(settings.compression)
+        (!is_internal(&found.topic.name)).then_some(settings.compression)
     }
 
     /// Waits until the byte budgets allow a batch.

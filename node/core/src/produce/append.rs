@@ -16,10 +16,9 @@ use imprint_node_base::{
     failure::{Failure, Reason},
     metrics::Metrics,
     request::CallContext,
-    version::{CAPACITY, IDEMPOTENT_PRODUCERS},
 };
 use imprint_node_state::{
-    backend::{Lane, Outcome, ProducerRefusal, ProposeError, Proposed, Replica},
+    backend::{Outcome, ProducerRefusal, ProposalPipeline, ProposeError, Proposed, Replica},
     controller::ControllerState,
 };
 use imprint_proto::{
@@ -39,7 +38,7 @@ pub(super) struct Target<'a> {
     pub found: &'a Found,
     pub replica: Arc<dyn Replica>,
     /// Orders the batch after others in flight. Without a lane, it is proposed when its outcome is awaited.
-    pub lane: Option<&'a mut (dyn Lane + 'static)>,
+    pub lane: Option<&'a mut (dyn ProposalPipeline + 'static)>,
     pub expected_offset: Option<u64>,
     pub confirmation: Option<&'a Confirmation>,
 }
@@ -148,9 +147,6 @@ impl Produce {
             self.warn_of_misplaced_header(batch);
             return Ok(());
         };
-        self.control
-            .need_feature(IDEMPOTENT_PRODUCERS, context)
-            .await?;
         let state = self.node.controller();
         if stamp.producer_id < state.sections.restore.first_producer_id {
             let message = format!(
@@ -159,12 +155,11 @@ impl Produce {
             );
             return Err(Failure::new(Reason::ProducerFenced, message));
         }
-        if state.versions.is_on(CAPACITY) {
-            // After a failure the old limit holds, and the next batch tries again.
-            _ = replica
-                .limit_producers(self.node.batch_settings().max_producers, context.deadline)
-                .await;
-        }
+
+        // After a failure the old limit holds, and the next batch tries again.
+        _ = replica
+            .limit_producers(self.node.batch_settings().max_producers, context.deadline)
+            .await;
         match state.producers.successor(stamp.producer_id, stamp.epoch) {
             Some(epoch) if !replica.has_judged(batch) => {
                 let refusal = ProducerRefusal::Fenced { epoch };

@@ -5,7 +5,6 @@ use crate::control::refusal;
 use imprint_node_base::{
     failure::{Failure, Reason},
     request::CallContext,
-    version::IDEMPOTENT_PRODUCERS,
 };
 use imprint_node_state::controller::{Command, NameProducer, ProducerGrant, Verdict};
 use imprint_proto::{
@@ -48,9 +47,6 @@ impl Produce {
     async fn prepare_to_grant(&self, context: &CallContext) -> Result<(), Failure> {
         self.node.check_not_stopping()?;
         self.node.check_formed()?;
-        self.control
-            .need_feature(IDEMPOTENT_PRODUCERS, context)
-            .await?;
         // After a restore from copies that were made one after the other, partitions may know of ids that the controller doesn't.
         if self.ids_may_repeat.load(Ordering::Acquire) {
             // Done twice it does no harm.

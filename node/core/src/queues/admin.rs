@@ -14,7 +14,6 @@ use imprint_node_base::{
     access::{Resource, Right},
     failure::{Failure, Reason},
     request::CallContext,
-    version::SHARE_GROUPS,
 };
 use imprint_node_state::{
     controller::QUEUES_TOPIC,
@@ -307,7 +306,7 @@ impl Queues {
         request: v1::DeleteGroupRequest,
         context: &CallContext,
     ) -> Result<v1::DeleteGroupResponse, Failure> {
-        if request.group.is_empty() || !self.node.controller().versions.is_on(SHARE_GROUPS) {
+        if request.group.is_empty() {
             return self.groups.delete_group(request, context).await;
         }
         let group = request.group.clone();

@@ -90,12 +90,6 @@ impl Queues {
             if !queue.is_ascending() {
                 return Err(invalid("its offsets do not ascend".to_owned()));
             }
-            if queue.is_ordered && !self.has_order() {
-                let message = format!(
-                    "queue {group:?} keeps each key in order, which needs logical version 7: finish the upgrade of this cluster first"
-                );
-                return Err(Failure::new(Reason::FeatureInactive, message));
-            }
             if !queue.kept.is_empty() && !self.has_kept_jobs() {
                 let message = format!(
                     "queue {group:?} keeps exhausted messages, which needs logical version 9: finish the upgrade of this cluster first"
@@ -109,17 +103,9 @@ impl Queues {
                 copy_order,
                 ..queue.detached(end.unwrap_or(u64::MAX))
             };
-            if !self.has_safeguards() {
-                // Older replicas would lose these, and then differ.
-                (queue.known_partitions, queue.dropped) = (0, 0);
-            }
-            if self.has_delays() {
-                // The other cluster's clock may have been far ahead.
-                queue.resume_pauses(self.clock.now_micros() + u64::from(MAX_RETRY_PAUSE_MS) * 1000);
-            } else {
-                queue.resume_pauses(0);
-                queue.trimmed = 0;
-            }
+
+            // The other cluster's clock may have been far ahead.
+            queue.resume_pauses(self.clock.now_micros() + u64::from(MAX_RETRY_PAUSE_MS) * 1000);
             let id = topic.partitions[one.partition as usize].partition_id;
             edits.push(QueueEdit::of(
                 id,

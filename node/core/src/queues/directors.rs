@@ -9,7 +9,6 @@ use imprint_node_base::{
     access::{Principal, Resource, Right},
     failure::{Failure, Subreason},
     request::CallContext,
-    version::QUEUE_SAFEGUARDS,
 };
 use imprint_node_state::{
     controller::configs::{
@@ -41,7 +40,7 @@ impl LocalNode {
     /// Names the queues whose dead letters are written without a check of anyone's rights.
     pub(crate) fn unchecked_dead_letters(&self) -> Option<String> {
         let state = self.controller();
-        (self.access.is_required() && state.versions.is_on(QUEUE_SAFEGUARDS)).then_some(())?;
+        self.access.is_required().then_some(())?;
         let unchecked = state.sections.configs.groups.iter().filter(|(_, own)| {
             let topic = own.get(DEAD_LETTER_TOPIC.name).map(String::as_str);
             directs(topic) && self.director(own, &DEAD_LETTER_TOPIC).is_none()
@@ -194,15 +193,12 @@ impl Queues {
                 let (Some(value), key) = (edits.get(config.name), config.director_key()) else {
                     continue;
                 };
-                let is_recorded = self.has_safeguards() && directs(value.as_deref());
+                let is_recorded = directs(value.as_deref());
                 let director = context
                     .principal()
                     .filter(|_| is_recorded)
                     .and_then(Principal::to_stored);
-                // Before logical version 5, only a restore can have stored one.
-                if self.has_safeguards() || stored.is_some_and(|own| own.contains_key(&key)) {
-                    edits.insert(key, director);
-                }
+                edits.insert(key, director);
             }
         }
         Ok(())

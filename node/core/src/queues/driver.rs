@@ -150,24 +150,22 @@ async fn survey(queues: &Queues, coordinator: &Coordinator) -> Result<(), Failur
         blockages.retain(|(group, id), _| state.queue(group, *id).is_some());
     });
     let outlooks = outlooks(queues, coordinator, live).await;
-    if queues.has_delays() {
-        let controller = queues.node.controller();
-        let is_mirror = |name: &str| {
-            let topic = controller.topics.get(name);
-            topic.is_some_and(|topic| controller.sections.mirrors.unpromoted(topic).is_some())
-        };
-        shard.read(|state| {
-            for (key, outlook) in &outlooks {
-                let (queue, log_start) = (state.queue(&key.0, key.1), outlook.log.start);
-                if queue.is_some_and(|queue| {
-                    !(queue.is_copy() && is_mirror(&queue.topic))
-                        && queue.overtaken(log_start) + queue.kept.count(0..log_start) > 0
-                }) {
-                    changes.push((key.clone(), QueueChange::Trim(TrimQueue { log_start })));
-                }
+    let controller = queues.node.controller();
+    let is_mirror = |name: &str| {
+        let topic = controller.topics.get(name);
+        topic.is_some_and(|topic| controller.sections.mirrors.unpromoted(topic).is_some())
+    };
+    shard.read(|state| {
+        for (key, outlook) in &outlooks {
+            let (queue, log_start) = (state.queue(&key.0, key.1), outlook.log.start);
+            if queue.is_some_and(|queue| {
+                !(queue.is_copy() && is_mirror(&queue.topic))
+                    && queue.overtaken(log_start) + queue.kept.count(0..log_start) > 0
+            }) {
+                changes.push((key.clone(), QueueChange::Trim(TrimQueue { log_start })));
             }
-        });
-    }
+        }
+    });
     *shard.outlooks.lock() = outlooks;
     let mut commits = Vec::new();
     for ((group, id), change) in &changes {

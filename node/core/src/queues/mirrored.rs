@@ -153,19 +153,14 @@ impl Queues {
         mirror.find(&state)?;
         let topic = &state.topics[&mirror.name];
         let has_members = self.has_members(group, mode, context).await?;
-        // Without an order, a copy could replace the queue that a member has just opened.
-        if has_members && !mode.has_safeguards {
-            return Ok(());
-        }
         let (_, known) = self.known(group, context).await?;
-        let is_spared = has_members
-            || mode.has_safeguards && !mode.is_move && known.values().any(Queue::is_local);
+        let is_spared = has_members || !mode.is_move && known.values().any(Queue::is_local);
         let mut copies = Vec::new();
         for one in offsets {
             let own = known.get(&topic.partitions[one.partition as usize].partition_id);
             match own.filter(|_| !mode.overwrites) {
                 Some(_) if is_spared => {}
-                Some(own) if mode.has_safeguards && !own.is_local() => copies.push(one.clone()),
+                Some(own) if !own.is_local() => copies.push(one.clone()),
                 Some(own) if own.start > one.next_offset && mode.is_move => {
                     let (start, name, index) = (own.start, &topic.name, one.partition);
                     return Err(Failure::new(
@@ -179,8 +174,8 @@ impl Queues {
                 _ => copies.push(one.clone()),
             }
         }
-        let order = if mode.has_safeguards { mode.order } else { 0 };
-        let mut edits = self.replacing((group, topic), &copies, order, |index| {
+
+        let mut edits = self.replacing((group, topic), &copies, mode.order, |index| {
             ends.get(index as usize).copied()
         })?;
         if mode.keeps_key_order && known.values().any(|own| own.is_ordered) {

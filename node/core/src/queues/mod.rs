@@ -57,9 +57,7 @@ use imprint_node_base::{
     failure::Failure,
     permits::Budget,
     request::CallContext,
-    version::{
-        KEPT_JOBS, KEY_ORDER, MIRROR_SAFEGUARDS, QUEUE_DELAYS, QUEUE_RETRIES, QUEUE_SAFEGUARDS,
-    },
+    version::KEPT_JOBS,
 };
 use imprint_node_state::{
     consumer_groups::mirrored::LOCAL,
@@ -136,7 +134,7 @@ impl Queues {
     }
 
     fn rules(&self, group: &str) -> QueueRules {
-        let (configs, has_delays) = (self.node.share_configs(group), self.has_delays());
+        let configs = self.node.share_configs(group);
         QueueRules {
             lock_us: configs.lock_duration.as_micros() as u64,
             delivery_limit: configs.delivery_limit,
@@ -144,14 +142,10 @@ impl Queues {
             renews: configs.renew,
             has_dead_letters: configs.dead_letter_topic.is_some(),
             max_state_bytes: self.node.settings.get(keys::QUEUES_MAX_STATE_BYTES),
-            counts_dropped: self.has_safeguards(),
-            limits_unfinished: has_delays,
-            backoff_ms: if has_delays {
-                configs.backoff_ms
-            } else {
-                Vec::new()
-            },
-            pauses_abandoned: self.node.controller().versions.is_on(QUEUE_RETRIES),
+            counts_dropped: true,
+            limits_unfinished: true,
+            backoff_ms: configs.backoff_ms,
+            pauses_abandoned: true,
             keeps_exhausted: configs.keeps_exhausted,
         }
     }
@@ -162,39 +156,21 @@ impl Queues {
         configs.duration(&SHARE_DELAY).as_micros() as u64
     }
 
-    fn has_delays(&self) -> bool {
-        self.node.controller().versions.is_on(QUEUE_DELAYS)
-    }
-
-    fn has_safeguards(&self) -> bool {
-        self.node.controller().versions.is_on(QUEUE_SAFEGUARDS)
-    }
-
     fn has_kept_jobs(&self) -> bool {
         self.node.controller().versions.is_on(KEPT_JOBS)
     }
 
-    fn has_order(&self) -> bool {
-        self.node.controller().versions.is_on(KEY_ORDER)
-    }
-
     /// The change that opens a queue, or with `replaces` resets it.
     fn put_change(&self, group: &str, found: &Found, start: u64, replaces: bool) -> QueueChange {
-        let mut put = PutQueue {
-            queue: Queue::new(&found.topic.name, found.index, start),
+        let partitions = &found.topic.partitions;
+        let mut queue = Queue::new(&found.topic.name, found.index, start);
+        queue.known_partitions = partitions.len() as u32;
+        (queue.copy_order, queue.is_ordered) = (LOCAL, self.wants_order(group));
+        QueueChange::Put(PutQueue {
+            queue,
             replaces,
-            first_partition_id: None,
-        };
-        if self.has_safeguards() {
-            let partitions = &found.topic.partitions;
-            put.queue.known_partitions = partitions.len() as u32;
-            put.first_partition_id = Some(partitions[0].partition_id);
-        }
-        if self.node.controller().versions.is_on(MIRROR_SAFEGUARDS) {
-            put.queue.copy_order = LOCAL;
-        }
-        put.queue.is_ordered = self.wants_order(group);
-        QueueChange::Put(put)
+            first_partition_id: Some(partitions[0].partition_id),
+        })
     }
 }
 

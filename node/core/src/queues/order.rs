@@ -17,7 +17,7 @@ const CATCH_UP_WITHIN: Duration = Duration::from_secs(5);
 impl Queues {
     pub(super) fn wants_order(&self, group: &str) -> bool {
         let state = self.node.controller();
-        self.has_order() && GroupConfigs::of(&state, &self.node.settings, group).is_ordered()
+        GroupConfigs::of(&state, &self.node.settings, group).is_ordered()
     }
 
     /// As [`Queues::wants_order`]. This node may not have heard yet that the order has ended.
@@ -37,7 +37,7 @@ impl Queues {
     ) -> Result<Vec<(String, SetOrder)>, Failure> {
         let (as_node, mut changes) = (&CallContext::node(context.left()), Vec::new());
         for (group, edits) in &change.groups {
-            let Some(value) = edits.get(SHARE_ORDER.name).filter(|_| self.has_order()) else {
+            let Some(value) = edits.get(SHARE_ORDER.name) else {
                 continue;
             };
             let is_ordered = is_key_order(value.as_deref());

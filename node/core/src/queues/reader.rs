@@ -238,13 +238,7 @@ impl Queues {
                 let age_us = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
                 let since_us = self.clock.now_micros().saturating_sub(age_us);
                 let first = self.fetch.offset_of_record_time(found, since_us, context);
-                match Box::pin(first).await {
-                    // An older leader knows only server time.
-                    Err(failure) if failure.reason == Reason::Unsupported => {
-                        At::TimestampUs(since_us)
-                    }
-                    first => return first,
-                }
+                return Box::pin(first).await;
             }
         };
         // The high watermark may be in the middle of a transaction.

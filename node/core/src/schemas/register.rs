@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{forwarded, replicated::Leader, routing::leader::Effect};
 use futures_util::FutureExt;
-use imprint_node_base::{failure::Failure, request::CallContext, version::SCHEMA_IDENTITY};
+use imprint_node_base::{failure::Failure, request::CallContext};
 use imprint_node_state::schemas::{
     Code, Refusal, Register, SchemaCommand, SchemasState, Source, StoredSchema, VERSION_FACT,
     check_subject,
@@ -148,16 +148,10 @@ impl Schemas {
         Search {
             subject, source, ..
         }: Search<'_>,
-        Parsed { mut stored, schema }: Parsed,
+        Parsed { stored, schema }: Parsed,
         comparison: CompatibilityCheck,
         context: &CallContext,
     ) -> Result<StoredSchema, Failure> {
-        // A node of an earlier release could give this id to both kinds of writer. Any other GUID marks it as ambiguous.
-        if !self.node.controller().versions.is_on(SCHEMA_IDENTITY)
-            && schema.has_several_numberings()
-        {
-            stored.guid = stored.hash_with(&format!("{} or others", schema.canonical()));
-        }
         let bytes = source.bytes() + comparison.bytes();
         let verdict = self
             .parse(subject, bytes, context, move || comparison.run(&schema))

@@ -1,7 +1,7 @@
 //! The loops behind [`crate::operations`]: sampling, rack registration, drain, and leader balance.
 
 use crate::{CONTROLLER, Core, operations::tracker::SAMPLE_EVERY};
-use imprint_node_base::{config::keys, request::CallContext, version::PLACEMENT};
+use imprint_node_base::{config::keys, request::CallContext};
 use imprint_node_state::controller::maintenance::SetRack;
 use imprint_raft::timers;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -54,11 +54,8 @@ async fn register_rack(core: &Core) {
     let (own, rack) = (core.node_id(), core.node.settings.get(keys::RACK));
     let mut states = core.parts.controller.clone();
     loop {
-        let differs = states.wait_for(|state| {
-            state.versions.is_on(PLACEMENT)
-                && state.nodes.contains_key(&own)
-                && state.rack(own) != rack.as_deref()
-        });
+        let differs = states
+            .wait_for(|state| state.nodes.contains_key(&own) && state.rack(own) != rack.as_deref());
         if differs.await.is_err() {
             return;
         }
@@ -94,9 +91,8 @@ async fn balance(core: &Core) {
         sleep(core.node.settings.get(keys::BALANCE_INTERVAL)).await;
         let leads = core.node.led_replica(CONTROLLER).is_some();
         let state = core.controller();
-        // Without the feature, the off-switch could not be used.
-        if leads && state.versions.is_on(PLACEMENT) && !state.sections.placement.leader_balance_off
-        {
+
+        if leads && !state.sections.placement.leader_balance_off {
             fit = core.operations.balance_leaders(&fit, &context()).await;
         } else {
             fit.clear();

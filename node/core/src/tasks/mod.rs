@@ -34,7 +34,7 @@ pub fn of_node(monitor: Monitor, groups: &Arc<Groups>) -> Vec<BoxFuture<'static,
     vec![
         Box::pin(monitor.run()),
         Box::pin(stalls::watch(Arc::clone(&core))),
-        Box::pin(leadership::run(Arc::clone(&core))),
+        once_served(&core, leadership::run(Arc::clone(&core))),
         Box::pin(cluster_settings::run(
             Arc::clone(&core),
             io.clone(),
@@ -42,11 +42,26 @@ pub fn of_node(monitor: Monitor, groups: &Arc<Groups>) -> Vec<BoxFuture<'static,
         )),
         Box::pin(quarantine::run(Arc::clone(&core), io.clone(), dir.clone())),
         Box::pin(expiry_time::run(Arc::clone(&core), io.clone(), dir.clone())),
-        Box::pin(tiering::run(Arc::clone(&core), Arc::clone(groups), io, dir)),
+        once_served(
+            &core,
+            tiering::run(Arc::clone(&core), Arc::clone(groups), io, dir),
+        ),
         Box::pin(compression::run(Arc::clone(&core))),
-        Box::pin(Arc::clone(&core.mirrors).run()),
+        once_served(&core, Arc::clone(&core.mirrors).run()),
         Box::pin(Arc::clone(&core.logins).keep_users_fresh()),
     ]
+}
+
+/// For a task that changes the controller's state or the bucket. Those that work on partitions find none open before.
+fn once_served(
+    core: &Core,
+    task: impl Future<Output = ()> + Send + 'static,
+) -> BoxFuture<'static, ()> {
+    let (node, task) = (Arc::clone(&core.node), Box::pin(task));
+    Box::pin(async move {
+        node.until_served().await;
+        task.await
+    })
 }
 
 /// Runs the tasks of a node whose replica of the controller is open.

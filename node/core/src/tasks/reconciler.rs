@@ -14,11 +14,7 @@ mod opens;
 mod removals;
 
 use crate::{CONTROLLER, Core, replicated::InternalTopic};
-use imprint_node_base::{
-    request::CallContext,
-    support::btree,
-    version::{MEMBERSHIP, REPLICATION_COMPRESSION, feature},
-};
+use imprint_node_base::{request::CallContext, support::btree, version::REPLICATION_COMPRESSION};
 use imprint_node_state::{
     backend::{LogState, OpenReplica, ReplicaError, Replicas},
     controller::{ControllerState, PartitionRecord, TopicRecord},
@@ -130,9 +126,7 @@ pub async fn run(core: Arc<Core>, segment_bytes: u64) {
     let mut stopping = core.stopping();
     let (mut failed_pauses, mut removals) = (0_u32, Removals::new(&core));
     let mut opens = Opens::default();
-    // No replica was removed before the logical version of moves.
-    let noted = core.parts.versions.own().noted;
-    let mut may_create = feature(MEMBERSHIP).is_some_and(|moves| noted < moves.since);
+    let mut may_create = false;
     loop {
         let state = Arc::clone(&states.borrow_and_update());
         let pass = apply(
@@ -199,6 +193,9 @@ async fn apply(
     if let Err(error) = core.parts.cluster.note_versions(active, active).await {
         tracing::error!(%error, "could not persist the logical version");
         return Pass::Failed;
+    }
+    if !state.versions.is_served() {
+        return Pass::Done;
     }
     let compress = state.versions.is_on(REPLICATION_COMPRESSION);
     core.parts.peers.compress_replication(compress);

@@ -6,7 +6,7 @@
 use super::excess;
 use crate::{Confirmed, Core, Found, all_partitions, duties::Deletion};
 use futures_util::{StreamExt, stream};
-use imprint_node_base::{config::keys, metrics::TrimCause, version::SEGMENT_EXPIRY};
+use imprint_node_base::{config::keys, metrics::TrimCause};
 use imprint_node_state::{
     backend::{ProposeError, Replica},
     controller::ControllerState,
@@ -321,10 +321,7 @@ impl<'a> Visit<'a> {
     async fn finish(mut self) {
         let (state, replica) = (self.core.controller(), self.replica.as_ref());
         let trimmed = Tail::of(replica);
-        if trimmed.emptied_at.is_some()
-            && state.versions.is_on(SEGMENT_EXPIRY)
-            && self.limits(&state).is_some()
-        {
+        if trimmed.emptied_at.is_some() && self.limits(&state).is_some() {
             self.tail = self.tail.and(Some(trimmed));
             let roll = expiry::close_active_segment(replica, &self.found.topic.settings);
             if let Err(error) = roll.await {

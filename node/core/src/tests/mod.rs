@@ -15,12 +15,9 @@ use bytes::Bytes;
 use imprint_node_base::{
     failure::{Failure, Reason},
     request::CallContext,
-    version::{FEATURES, FIRST, LATEST},
+    version::LATEST,
 };
-use imprint_node_state::{
-    backend::ProposeError,
-    controller::{Command, MoveVersion, batch_for},
-};
+use imprint_node_state::{backend::ProposeError, controller::batch_for};
 use imprint_proto::{
     batch::{BatchBuilder, Message, StampedBatch, split_batches},
     limits::BatchLimits,
@@ -99,15 +96,7 @@ pub(super) async fn commit_unchecked(cluster: &FakeCluster, command: Bytes) {
 }
 
 pub(super) async fn activate_latest_version(cluster: &FakeCluster) {
-    for to in FIRST + 1..=LATEST {
-        let features = FEATURES.iter().filter(|it| it.since == to && it.always);
-        let step = MoveVersion {
-            from: to - 1,
-            to,
-            features: features.map(|it| it.name.to_owned()).collect(),
-        };
-        commit_unchecked(cluster, Command::ActivateVersion(step).encode()).await;
-    }
+    cluster.activate(LATEST).await;
 }
 
 /// Deletes the topic `t`, and creates it again with one partition.

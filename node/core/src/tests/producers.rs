@@ -2,38 +2,12 @@
 
 use super::*;
 use crate::CONTROLLER;
-use imprint_node_base::version::{FEATURES, FIRST, LATEST};
-use imprint_node_state::controller::{Command, MoveVersion, batch_for};
+use imprint_node_base::version::{FIRST, LATEST, SERVED_FROM};
+use imprint_node_state::controller::Command;
 use imprint_proto::batch::ProducerStamp;
 use imprint_proto::limits::MAX_PRODUCER_NAME_BYTES;
 use imprint_raft::journal::ProducerRefusal;
 use std::sync::atomic::Ordering;
-
-async fn with_producers() -> Arc<FakeCluster> {
-    let cluster = with_topic().await;
-    activate_producers(&cluster).await;
-    cluster
-}
-
-async fn activate_producers(cluster: &FakeCluster) {
-    activate_version(cluster, 2).await;
-}
-
-/// Moves the cluster from the previous logical version to `to`, with all its features.
-pub(super) async fn activate_version(cluster: &FakeCluster, to: u32) {
-    let brought = FEATURES.iter().filter(|feature| feature.since == to);
-    let step = MoveVersion {
-        from: to - 1,
-        to,
-        features: brought.map(|feature| feature.name.to_owned()).collect(),
-    };
-    let command = Command::ActivateVersion(step).encode();
-    let controller = cluster.core(1).parts.replicas.get(CONTROLLER);
-    let batch = batch_for(command, 0).expect("a batch");
-    let controller = controller.expect("hosted");
-    let proposed = controller.propose(batch, None, context().deadline).await;
-    proposed.expect("activated");
-}
 
 fn named(name: &str) -> v1::InitProducerRequest {
     let name = name.to_owned();
@@ -54,7 +28,7 @@ fn stamped(producer_id: u64, first_sequence: u32) -> v1::SendRequest {
 
 #[tokio::test(start_paused = true)]
 async fn every_producer_gets_an_id_of_its_own_at_whatever_node() {
-    let cluster = with_producers().await;
+    let cluster = with_topic().await;
     let mut ids = BTreeSet::new();
     for n in 0..2_500 {
         let core = cluster.core(1 + n % 3);
@@ -67,7 +41,7 @@ async fn every_producer_gets_an_id_of_its_own_at_whatever_node() {
 
 #[tokio::test(start_paused = true)]
 async fn a_name_has_one_id_and_rising_epochs() {
-    let cluster = with_producers().await;
+    let cluster = with_topic().await;
     let mut known = None;
     for (epoch, node) in [(0, 1), (1, 3), (2, 2)] {
         let core = cluster.core(node);
@@ -86,7 +60,7 @@ async fn a_name_has_one_id_and_rising_epochs() {
 
 #[tokio::test(start_paused = true)]
 async fn where_the_cluster_may_have_been_restored_ids_go_on_far_behind_those_known() {
-    let cluster = with_producers().await;
+    let cluster = with_topic().await;
     let mut ids = Vec::new();
     for (node, maybe_restored) in [(1, false), (2, true), (3, false)] {
         let core = cluster.core(node);
@@ -101,38 +75,20 @@ async fn where_the_cluster_may_have_been_restored_ids_go_on_far_behind_those_kno
     assert!((ids[1]..ids[1] + 10_000).contains(&ids[2]), "{ids:?}");
 }
 
-#[tokio::test(start_paused = true)]
-async fn nothing_of_producers_works_before_every_node_knows_of_them() {
-    let cluster = with_topic().await;
-    // As long as the others may still say that they do, trying again may help.
-    let refusals = [(LATEST, Reason::NotReady), (FIRST, Reason::FeatureInactive)];
-    for (latest, reason) in refusals {
-        cluster.say_versions(latest);
-        let core = cluster.core(2);
-        let refused = core.call(named(""), &context()).await;
-        assert_eq!(refused.expect_err("inactive").reason, reason);
-        let refused = core.call(stamped(1, 0), &context()).await;
-        assert_eq!(refused.expect_err("inactive").reason, reason);
-    }
-}
-
 /// As a node that has just started: it has its log, and not yet heard how much of that is committed.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_lags_refuses_nothing_for_good_that_was_decided_long_ago() {
-    let cluster = with_topic().await;
-    cluster.group(1).set_leader(Some(3));
+    let cluster = FakeCluster::start_at(FIRST, 3, &Default::default()).await;
     let controller = cluster.group(CONTROLLER.0);
     controller.state.lock().lagging.insert(3);
-    activate_producers(&cluster).await;
+    cluster.activate(SERVED_FROM).await;
     let core = cluster.core(3);
     for leads in [1, 3] {
         controller.set_leader(Some(leads));
         let refused = core.call(named(""), &context()).await;
         let refused = refused.expect_err("not known here");
         assert!(refused.reason.is_safe_to_retry(), "{refused}");
-        let refused = core.call(stamped(1, 0), &context()).await;
-        let refused = refused.expect_err("not known here");
-        assert!(refused.reason.is_safe_to_retry(), "{refused}");
+
         // At the controller's leader it is looked up again before a command is refused.
         let taken = Command::TakeProducerIds { count: 1 };
         let refused = cluster.core(2).control.command(&taken, &context()).await;
@@ -145,12 +101,28 @@ async fn a_node_that_lags_refuses_nothing_for_good_that_was_decided_long_ago() {
     }
     controller.heal();
     core.call(named(""), &context()).await.expect("an identity");
-    core.call(stamped(1, 0), &context()).await.expect("stored");
+}
+
+#[tokio::test(start_paused = true)]
+async fn below_the_served_versions_only_the_calls_about_the_nodes_work() {
+    let cluster = FakeCluster::start_at(SERVED_FROM - 1, 3, &Default::default()).await;
+    cluster.say_versions(LATEST);
+    cluster.down.lock().insert(3);
+    let core = cluster.core(2);
+    let refused = core.call(named(""), &context()).await.unwrap_err();
+    assert_eq!(refused.reason, Reason::NotReady);
+    assert!(refused.message.contains("node 3 is down"), "{refused}");
+    let features = core
+        .call(v1::GetFeaturesRequest::default(), &context())
+        .await;
+    assert_eq!(features.unwrap().blocked_by, ["node 3 is down"]);
+    cluster.activate(SERVED_FROM).await;
+    core.call(named(""), &context()).await.expect("an identity");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_repeat_is_answered_with_the_first_offsets_and_says_so() {
-    let cluster = with_producers().await;
+    let cluster = with_topic().await;
     let mut answers = Vec::new();
     for node in [1, 2, 3] {
         let sent = cluster.core(node).call(stamped(1, 0), &context()).await;
@@ -167,7 +139,7 @@ async fn a_repeat_is_answered_with_the_first_offsets_and_says_so() {
 /// Its successor may never write to this partition.
 #[tokio::test(start_paused = true)]
 async fn who_lost_its_name_stores_nothing_new_anywhere_and_hears_of_what_is_stored() {
-    let cluster = with_producers().await;
+    let cluster = with_topic().await;
     let core = cluster.core(1);
     let first = core.call(named("invoices"), &context()).await;
     let id = first.expect("an identity").producer_id;
@@ -192,7 +164,7 @@ async fn who_lost_its_name_stores_nothing_new_anywhere_and_hears_of_what_is_stor
 
 #[tokio::test(start_paused = true)]
 async fn each_refusal_of_a_producer_has_its_reason_and_facts() {
-    let cluster = with_producers().await;
+    let cluster = with_topic().await;
     let cases = [
         (
             ProducerRefusal::Fenced { epoch: 3 },

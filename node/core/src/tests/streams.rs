@@ -587,9 +587,6 @@ async fn an_answer_says_how_stale_it_is() {
 #[tokio::test(start_paused = true)]
 async fn a_stale_replica_leaves_a_compacted_topic_to_the_others() {
     let cluster = with_topic().await;
-    for version in 2..=4 {
-        super::producers::activate_version(&cluster, version).await;
-    }
     let compact = v1::UpdateTopicRequest {
         name: "t".into(),
         set: [("cleanup_policy".into(), "compact".into())].into(),

@@ -15,7 +15,6 @@ use imprint_node_base::{
     failure::{Failure, Reason, Subreason},
     request::CallContext,
     support::suggest::suggest,
-    version::CAPACITY,
 };
 use imprint_node_state::{
     consumer_groups::partition_of,
@@ -223,12 +222,7 @@ impl Transactions {
                     .filter(|transaction| shard.marked.lock().contains(transaction)),
                 _ => None,
             },
-            max_state_bytes: self
-                .node
-                .controller()
-                .versions
-                .is_on(CAPACITY)
-                .then_some(self.node.settings.get(keys::TRANSACTIONS_MAX_STATE_BYTES)),
+            max_state_bytes: Some(self.node.settings.get(keys::TRANSACTIONS_MAX_STATE_BYTES)),
         };
         let message_id = match act.action {
             Action::Complete(_) => RESERVE_COMMAND_ID,

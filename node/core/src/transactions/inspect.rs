@@ -13,7 +13,6 @@ use imprint_node_base::{
     access::{Resource, Right},
     failure::Failure,
     request::CallContext,
-    version::KAFKA_PARITY,
 };
 use imprint_node_state::{
     controller::TRANSACTIONS_TOPIC,
@@ -155,10 +154,7 @@ impl Transactions {
             (Phase::Complete, true) => TransactionState::Committed,
             (Phase::Complete, false) => TransactionState::Aborted,
         };
-        // A node of version 5 would pass a finished transaction's start time on to native clients.
-        let has_start = latest.is_unfinished()
-            || latest.phase == Phase::Complete
-                && self.node.controller().versions.is_on(KAFKA_PARITY);
+        let has_start = latest.is_unfinished() || latest.phase == Phase::Complete;
         v1::TransactionDescription {
             transactional_id: id.to_owned(),
             producer_id: latest.producer.id,

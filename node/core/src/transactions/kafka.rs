@@ -8,7 +8,6 @@ use crate::verifier::has_ended;
 use imprint_node_base::{
     failure::{Failure, Reason, Subreason},
     request::CallContext,
-    version::KAFKA_PARITY,
 };
 use imprint_node_state::transactions::{
     Action, AddParticipants, End, Init, Phase, ProducerEpoch, Transaction,
@@ -72,19 +71,11 @@ impl Request<'_> {
             return self.open_to_abort(end).await;
         };
         let is_repeat = previous.is_some_and(|(producer, _)| producer == end.producer);
-        // A coordinator of version 5 aborts nothing without leaving `Empty`, and this may be the retry.
-        let has_parity = || {
-            self.transactions
-                .node
-                .controller()
-                .versions
-                .is_on(KAFKA_PARITY)
-        };
         match phase {
             Phase::Open if end.producer == current => Ok(()),
             _ if !is_repeat => self.open_to_abort(end).await,
             Phase::Decided | Phase::Complete => Ok(()),
-            Phase::Empty if !has_parity() => Ok(()),
+
             Phase::Open | Phase::Empty => {
                 let message = format!("the producer has gone on to epoch {}", current.epoch);
                 Err(Failure::new(Reason::ProducerFenced, message))

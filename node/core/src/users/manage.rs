@@ -13,15 +13,12 @@ use imprint_node_base::{
         password::{self, PasswordRecord},
         rights::AclRecord,
         token::{self, Token},
-        users::{
-            MAX_ACLS_PER_USER, MAX_LABEL_BYTES, TokenRecord, Users, check_name, check_user, is_sso,
-        },
+        users::{MAX_ACLS_PER_USER, MAX_LABEL_BYTES, TokenRecord, Users, check_name, check_user},
     },
     config::keys,
     failure::{Failure, Subreason},
     request::CallContext,
     support::fan_out::join_all,
-    version::{BACKUP_RIGHT, KAFKA_ACCESS},
 };
 use imprint_node_state::controller::{
     mutation::Mutation,
@@ -61,11 +58,6 @@ impl UserAdmin {
         context: &CallContext,
     ) -> Result<v1::CreateUserResponse, Failure> {
         check_user("name", &request.name)?;
-        if is_sso(&request.name) {
-            // An older node would take a certificate with this common name for the user.
-            self.node.check_formed()?;
-            Box::pin(self.control.need_feature(KAFKA_ACCESS, context)).await?;
-        }
         if !request.reuse_name && self.node.settings.get(keys::TLS_CA).is_some() {
             self.current(context).await?;
             if self.node.controller().was_user(&request.name) {
@@ -275,10 +267,6 @@ impl UserAdmin {
         context: &CallContext,
     ) -> Result<v1::CreateAclsResponse, Failure> {
         let (grant, revoke) = (records(&request.acls)?, Vec::new());
-        if grant.iter().any(|(_, acl)| acl.is_backup()) {
-            self.node.check_formed()?;
-            Box::pin(self.control.need_feature(BACKUP_RIGHT, context)).await?;
-        }
         self.change(ChangeAcls { grant, revoke }, context).await?;
         Ok(v1::CreateAclsResponse {})
     }

@@ -90,17 +90,11 @@ impl Boot {
         }
     }
 
-    /// Registers the volume of a node that was added or replaced, through the seeds. A seed of an older release only
-    /// takes the command itself, and only if it leads the controller.
+    /// Registers the volume of a node that was added or replaced, through the seeds.
     async fn claim(&self) -> Result<(), NodeError> {
-        let mut attempts = Vec::new();
         let record = envelope::encode(&self.node_record());
-        let command = Command::RegisterNode(self.node_record()).encode();
-        for seed in &self.config.seeds {
-            attempts.push((seed.to_string(), forwarded::join(&record)));
-            attempts.push((seed.to_string(), forwarded::control(&command)));
-        }
-        for (seed, call) in attempts {
+        for seed in self.config.seeds.iter().map(ToString::to_string) {
+            let call = forwarded::join(&record);
             if seed == self.addresses.peer.to_string() {
                 continue;
             }

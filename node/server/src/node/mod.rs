@@ -290,7 +290,7 @@ impl Node {
             servers.spawn(registry::serve(Arc::clone(&core), socket, closed(&close)));
         }
         let (failed_tx, failed) = watch::channel(None);
-        let mut background = spawn_tasks(&config, &settings, &seams, &storage, &core, &groups);
+        let mut background = spawn_tasks(&config, &seams, &storage, &core, &groups);
         background.spawn(tls.clone().follow_files());
         background.spawn(clock.log_problems());
         let boot = boot::Boot {
@@ -421,7 +421,6 @@ fn register_metrics(
 /// Starts the tasks that need no formed cluster.
 fn spawn_tasks(
     config: &NodeConfig,
-    settings: &Settings,
     seams: &Seams,
     storage: &Storage,
     core: &Arc<Core>,
@@ -449,17 +448,8 @@ fn spawn_tasks(
             .sample(&node.metrics().runtime_delay)
             .await
     });
-    background.spawn(storage::share_syncs(
+    background.spawn(storage::enable_formats(
         Arc::clone(&storage.state),
-        Arc::clone(core),
-        settings.get(keys::STORAGE_WAL_BYTES),
-        !settings.is_given(keys::STORAGE_WAL_BYTES),
-    ));
-    background.spawn(storage::append_to_manifests(
-        Arc::clone(&storage.state),
-        Arc::clone(core),
-    ));
-    background.spawn(storage::index_record_times(
         seams.io.clone(),
         Arc::clone(core),
     ));
@@ -551,7 +541,7 @@ fn hello(
         node_id: config.node_id,
         storage_id: storage.identity.storage_id.0,
         incarnation: storage.identity.incarnation,
-        earliest_version: version::EARLIEST,
+        earliest_version: version::FIRST,
         latest_version: config.max_version,
         peer_address: addresses.peer.to_string(),
         client_address: addresses

@@ -6,11 +6,12 @@
 //! identity always has both.
 
 use super::{OpenMeta, Seams};
+use crate::config::keys;
 use crate::config::{HostPort, NodeConfig, StorageConfig};
 use crate::controller::cluster_settings::ClusterSettings;
 use crate::disk_space::{Floors, FloorsError};
 use crate::version::{
-    EARLIEST, LATEST, MANIFEST_CHANGES, RECORD_TIME_INDEX, SHARED_SYNCS, WAL_COMPRESSION, feature,
+    LATEST, SERVED_FROM, WAL_COMPRESSION,
     mark::{self, StartError},
 };
 use imprint_node_core::Core;
@@ -26,7 +27,7 @@ use imprint_raft::{
     journal::set_aside_unknown_groups,
     meta::{MemMeta, MetaError, MetaStore},
     seams::Entropy,
-    statelog::{Presence, StateLog, StateLogError, pass_over_terms},
+    statelog::{Presence, StateLog, StateLogError, bump_terms},
 };
 use std::{
     io,
@@ -116,7 +117,7 @@ impl Storage {
             };
             mark::check(mark, &dir, latest, LATEST)?;
             // Replicas save the indexes that their recovery builds.
-            if feature(RECORD_TIME_INDEX).is_some_and(|index| index.since <= mark.active) {
+            if mark.active >= SERVED_FROM {
                 io.index_record_times();
             }
             Ok(Self { mark, ..opened })
@@ -132,46 +133,21 @@ impl Storage {
     }
 }
 
-/// Enables the write-ahead log, and then its compression, each once no binary without it can start in this directory.
-pub(super) async fn share_syncs(
-    state: Arc<StateLog>,
-    core: Arc<Core>,
-    wal_bytes: u64,
-    grows: bool,
-) {
-    let mut states = core.parts.controller.clone();
-    if states
-        .wait_for(|state| state.versions.is_on(SHARED_SYNCS))
-        .await
-        .is_ok()
-    {
-        let entropy = Arc::clone(&core.parts.entropy);
-        match grows {
-            true => state.share_syncs_growing(wal_bytes, entropy),
-            false => state.share_syncs(wal_bytes, entropy),
-        }
+/// Enables each format once no binary without it can start in this directory.
+pub(super) async fn enable_formats(state: Arc<StateLog>, io: Io, core: Arc<Core>) {
+    core.node.until_served().await;
+    let (settings, entropy) = (&core.node.settings, Arc::clone(&core.parts.entropy));
+    let wal_bytes = settings.get(keys::STORAGE_WAL_BYTES);
+    match settings.is_given(keys::STORAGE_WAL_BYTES) {
+        true => state.share_syncs(wal_bytes, entropy),
+        false => state.share_syncs_growing(wal_bytes, entropy),
     }
+    io.index_record_times();
+    state.append_to_manifests();
+    let mut states = core.parts.controller.clone();
     let active = states.wait_for(|state| state.versions.is_on(WAL_COMPRESSION));
     if active.await.is_ok() {
         state.compress_shared_syncs();
-    }
-}
-
-/// Enables the segments' index files once no binary without them can start in this directory.
-pub(super) async fn index_record_times(io: Io, core: Arc<Core>) {
-    let mut states = core.parts.controller.clone();
-    let active = states.wait_for(|state| state.versions.is_on(RECORD_TIME_INDEX));
-    if active.await.is_ok() {
-        io.index_record_times();
-    }
-}
-
-/// Has changes appended to manifests once no binary that can't read them can start in this directory.
-pub(super) async fn append_to_manifests(state: Arc<StateLog>, core: Arc<Core>) {
-    let mut states = core.parts.controller.clone();
-    let active = states.wait_for(|state| state.versions.is_on(MANIFEST_CHANGES));
-    if active.await.is_ok() {
-        state.append_to_manifests();
     }
 }
 
@@ -179,14 +155,6 @@ pub(super) async fn append_to_manifests(state: Arc<StateLog>, core: Arc<Core>) {
 fn check_version(io: &Io, dir: &Path, latest: u32) -> Result<Mark, StorageError> {
     let disk = io.disk.as_ref();
     let mark = version_mark::load(disk, dir)?;
-    if identity::load(disk, dir)?.is_none() && mark == Mark::default() {
-        // Nothing was written here by anybody: the cluster says which version it will be.
-        let fresh = Mark {
-            active: EARLIEST,
-            noted: EARLIEST,
-        };
-        return Ok(fresh);
-    }
     mark::check(mark, dir, latest, LATEST)?;
     Ok(mark)
 }
@@ -244,7 +212,7 @@ fn open(
         known.is_some() && (is_restored || restored::has_lost_meta(disk, dir).map_err(wrap)?);
     if maybe_restored {
         // Nobody votes in terms that others may know already.
-        pass_over_terms(&state, entropy).map_err(wrap)?;
+        bump_terms(&state, entropy).map_err(wrap)?;
     }
     let holds_tiering = hold_if_restored(disk, dir, is_restored).map_err(wrap)?;
     let restored_us = restored::first_start_us(disk, dir, io.clock.now_micros()).map_err(wrap)?;

@@ -11,7 +11,6 @@ use super::{
 use crate::{
     failure::{Failure, Subreason},
     support::suggest::suggest,
-    version::TOPIC_PROTECTION,
 };
 
 pub fn is_protected(settings: &Settings) -> bool {
@@ -70,7 +69,7 @@ pub fn needs_check(update: &UpdateTopic) -> bool {
 pub fn unless_protected(state: &ControllerState, update: &UpdateTopic) -> Option<UpdateTopic> {
     let topic = state.topics.get(&update.name)?;
     let mut names = update.set.keys().chain(&update.unset);
-    let can_carry = state.versions.is_on(TOPIC_PROTECTION) && !names.any(|it| it == PROTECTED.name);
+    let can_carry = !names.any(|it| it == PROTECTED.name);
     (can_carry && !is_protected(&topic.settings)).then(|| {
         let mut update = update.clone();
         update.unset.push(PROTECTED.name.to_owned());

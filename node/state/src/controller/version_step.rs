@@ -2,7 +2,7 @@
 
 use crate::controller::{Command, ControllerState, MoveVersion};
 use crate::version::{
-    COMPACTION, EARLIEST, FEATURES, FIRST, Feature, LATEST, NodeVersions, STRICT_KAFKA_CONFIGS,
+    COMPACTION, FEATURES, FIRST, Feature, LATEST, NodeVersions, STRICT_KAFKA_CONFIGS,
 };
 use imprint_proto::ids::NodeId;
 use std::collections::BTreeMap;
@@ -47,7 +47,7 @@ impl FeatureState {
 /// Something that holds a version up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Blocker {
-    #[error("this node's binary supports logical versions {EARLIEST} to {LATEST}")]
+    #[error("this node's binary supports logical versions {FIRST} to {LATEST}")]
     Binary,
     #[error("node {0} has not registered")]
     Unregistered(NodeId),

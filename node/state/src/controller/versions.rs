@@ -2,7 +2,7 @@
 
 use super::command::{Answer, MoveVersion, SwitchFeature, Verdict};
 use super::records::VersionsRecord;
-use crate::version::{FIRST, feature};
+use crate::version::{FIRST, SERVED_FROM, feature};
 use std::collections::BTreeSet;
 
 /// The cluster's active logical version and its enabled features.
@@ -26,6 +26,11 @@ impl Versions {
     /// The version in force.
     pub fn active(&self) -> u32 {
         self.active
+    }
+
+    /// Whether nodes serve clients at this version.
+    pub fn is_served(&self) -> bool {
+        self.active >= SERVED_FROM
     }
 
     /// Whether a feature may be used.

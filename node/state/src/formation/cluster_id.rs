@@ -3,7 +3,6 @@
 //! Clients store the spelling, so it must never change. Releases before the feature `kafka-parity` use hex, and Kafka uses base64.
 //! The id itself says which applies, so every node agrees from its first answer, whatever the logical version is by then.
 
-use crate::version::{KAFKA_PARITY, feature};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use imprint_raft::seams::Entropy;
 
@@ -11,15 +10,12 @@ use imprint_raft::seams::Entropy;
 const BASE64_TAG: [u8; 4] = [0x9b, 0x64, 0x1d, 0x06];
 const TAG_AT: usize = 16 - BASE64_TAG.len();
 
-/// The id of a new cluster, all of whose founders can run the logical version `common_version`.
-pub(super) fn generate(entropy: &dyn Entropy, common_version: u32) -> [u8; 16] {
+pub(super) fn generate(entropy: &dyn Entropy) -> [u8; 16] {
     let mut id = [0; 16];
     entropy.fill(&mut id);
-    if feature(KAFKA_PARITY).is_some_and(|parity| parity.since <= common_version) {
-        // A leading dash would look like an option to Kafka's tools.
-        id[0] >>= 1;
-        id[TAG_AT..].copy_from_slice(&BASE64_TAG);
-    }
+    // A leading dash would look like an option to Kafka's tools.
+    id[0] >>= 1;
+    id[TAG_AT..].copy_from_slice(&BASE64_TAG);
     id
 }
 

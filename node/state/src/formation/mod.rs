@@ -523,8 +523,7 @@ impl Formation {
     }
 
     fn found(&self, by_node: &BTreeMap<u64, (&String, &WhoIsReply)>) -> FormationRecord {
-        let versions = by_node.values().map(|(_, answer)| answer.latest_version);
-        let cluster_id = cluster_id::generate(&*self.parts.entropy, versions.min().unwrap_or(0));
+        let cluster_id = cluster_id::generate(&*self.parts.entropy);
         let members = (1..)
             .zip(by_node.values())
             .map(|(replica_id, (_, answer))| FoundingMember {
@@ -556,11 +555,12 @@ impl Formation {
                 hex(&theirs)
             ));
         }
+        let (earliest, latest) = (hello.earliest_version, hello.latest_version);
+        let versions = &self.parts.versions;
+        versions.check_served(hello.node_id, latest)?;
         let Some(record) = self.record() else {
             return Ok(());
         };
-        let (earliest, latest) = (hello.earliest_version, hello.latest_version);
-        let versions = &self.parts.versions;
         versions.check_range(hello.node_id, earliest, latest)?;
         let (node, storage) = (hello.node_id.0, hex(&hello.storage_id));
         match record.standing(node, hello.storage_id) {

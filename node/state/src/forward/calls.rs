@@ -29,9 +29,6 @@ macro_rules! with_forwarded_calls {
             /// The leader's state, once a quorum has confirmed its leadership.
             ReadIndex = 5, read_index(envelope ReplicaQuery => envelope ReplicaState)
                 { core.router.leader_state(replica(core, r.partition_id)?, Op::ReadIndex, context.deadline).await?, rights none }
-            /// The digest of a replica's segments.
-            Digest = 6, digest(envelope ReplicaQuery => proto v1::ReplicaDigest)
-                { core.admin.digest_here(replica(core, r.partition_id)?, r.upto, context.deadline).await?, rights none }
             /// Trims a partition at its leader.
             Trim = 7, trim(proto v1::TrimPartitionRequest => proto v1::TrimPartitionResponse)
                 { core.admin.trim_partition(r, context).await?, rights request }
@@ -95,7 +92,7 @@ macro_rules! with_forwarded_calls {
                 { Box::pin(core.admin.verify_objects(r, context)).await?, rights request }
             VerifyCopy = 93, verify_copy(envelope VerifyCopy => proto v1::VerifyObjectsResponse)
                 { Box::pin(core.admin.verify_copy(&r, context)).await?, rights SetTieringRequest }
-            /// Replaces `Digest`, which a node of an earlier release still sends and needs.
+            /// Starts or continues the digest of a replica's segments. Releases before 0.1.7 had the number 6 for that.
             Hash = 94, hash(envelope HashQuery => envelope HashProgress)
                 { Box::pin(core.admin.poll_hashing(&r, context)).await?, rights none }
             PollVerification = 95, poll_verification(proto v1::PollVerificationRequest => proto v1::VerificationProgress)

@@ -413,24 +413,6 @@ async fn bindings_are_bounded_in_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn before_version_4_a_binding_becomes_a_grant_or_is_refused() {
-    let broker = Broker::start_configured(1, &[], |config| config.max_version = 3).await;
-    let (access, mut wire) = (broker.client.access(), broker.connect().await);
-    let user = v1::CreateUserRequest {
-        name: "app".into(),
-        ..Default::default()
-    };
-    access.create_user(user).await.unwrap();
-    assert_eq!(
-        create(&mut wire, &[allow("app", Read), deny("app", Write)]).await,
-        [0, 35]
-    );
-    let granted = acl("app", (AclRight::Read, AclResource::Topic), X);
-    assert_eq!(access.list_acls(None).await.unwrap(), [granted]);
-    assert_eq!(access.list_bindings().await.unwrap(), []);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_restore_keeps_the_denials_of_a_user_who_exists_already() {
     let with_user = async || {
         let broker = Broker::start().await;

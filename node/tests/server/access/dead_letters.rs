@@ -7,10 +7,13 @@ use crate::{
 };
 use imprint_client::{Client, WorkerOptions};
 use imprint_corpus::eventually;
+use imprint_node_base::request::CallContext;
+use imprint_node_state::controller::configs::{ChangeConfigs, DEAD_LETTER_TOPIC};
 use imprint_proto::v1::{
     AclResource::{Group, Topic},
     AclRight::{Admin, Read, Write},
 };
+use std::time::Duration;
 
 async fn reject(client: &Client, text: &str) {
     produce(client, X, &[text]).await;
@@ -105,15 +108,23 @@ async fn health_names_a_queue_whose_right_was_revoked_before_any_dead_letter() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_setting_from_before_version_5_keeps_working_and_health_lists_it() {
-    let mut secured = Secured::start_with(1, &[("cluster.max_version", "4")]).await;
+async fn a_setting_without_a_director_keeps_working_and_health_lists_it() {
+    let secured = Secured::start(1).await;
     secured.create_topic("loot").await;
     let direct = async |client: &Client| {
         let directed = configure(client, "q", |to| to.dead_letter_topic = Some("loot".into()));
         directed.await.unwrap();
     };
     direct(&secured.admin).await;
-    secured = secured.upgrade().await;
+    // As a release before logical version 5 stored it.
+    let mut change = ChangeConfigs::default();
+    let edits = [(DEAD_LETTER_TOPIC.director_key(), None)];
+    change.groups.insert("q".into(), edits.into());
+    let (core, context) = (
+        secured.broker.cluster.nodes[0].core(),
+        CallContext::node(Duration::from_secs(30)),
+    );
+    core.control.mutate(change, &context).await.unwrap();
     let admin = &secured.admin;
     let is_listed = async || {
         format!("{:?}", admin.admin().replication_status().await)

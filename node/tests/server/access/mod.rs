@@ -86,16 +86,6 @@ impl Secured {
         secured
     }
 
-    async fn upgrade(self) -> Self {
-        let broker = self.broker.upgrade().await;
-        Self {
-            admin: connect(&broker, Credentials::password("admin", PASSWORD)),
-            broker,
-            users: self.users,
-            _password_file: self._password_file,
-        }
-    }
-
     async fn create_topic(&self, name: &str) {
         let topic = NewTopic {
             name: name.into(),

@@ -144,7 +144,7 @@ async fn tools_show_the_messages_inside_packed_batches() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restore_keeps_the_produced_bytes_and_needs_version_4() {
+async fn a_restore_keeps_the_produced_bytes() {
     let (source, dir) = (Broker::start().await, TempDir::new().unwrap());
     let dir = dir.path();
     let produced = fill(&source, dir).await;
@@ -158,18 +158,6 @@ async fn a_restore_keeps_the_produced_bytes_and_needs_version_4() {
     assert_eq!(manifest_format(&dir.join("vault")), 2);
     let again: Value = serde_json::from_str(&stdout(&source, dir, "backup vault -o json")).unwrap();
     assert_eq!(again["copied_bytes"], 0);
-
-    let held = Broker::start_configured(1, &[], |config| config.max_version = 3).await;
-    let refused = run(&held, dir, "restore vault");
-    let message = String::from_utf8_lossy(&refused.stderr);
-    assert!(message.contains("logical version 4"), "{message}");
-    assert_eq!(refused.status.code(), Some(1));
-    assert!(held.client.admin().get_topic(TOPIC).await.is_err());
-    // Without packed batches, older releases can restore the backup.
-    held.create_topic(TOPIC, 1).await;
-    produce(&held, &produced[4]).await;
-    stdout(&held, dir, "backup plain");
-    assert_eq!(manifest_format(&dir.join("plain")), 1);
 
     let target = Broker::start().await;
     // The restored batches get other partition ids.

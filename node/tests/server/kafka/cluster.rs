@@ -73,17 +73,15 @@ async fn topics_are_created_on_request_and_get_new_ids() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_a_new_cluster_has_an_id_of_kafkas_form_and_no_id_changes() {
+async fn a_new_cluster_has_an_id_of_kafkas_form_that_an_upgrade_keeps() {
     let id = async |broker: &Broker| {
         let request = DescribeClusterRequest::default();
         broker.connect().await.call(0, &request).await.cluster_id
     };
-    for (settings, length) in [(&[("cluster.max_version", "5")][..], 32), (&[], 22)] {
-        let broker = Broker::start_with(1, settings).await;
-        let first = id(&broker).await;
-        assert_eq!(first.len(), length, "{first:?}");
-        assert_eq!(id(&broker.upgrade().await).await, first);
-    }
+    let broker = Broker::start_with(1, &[("cluster.max_version", "7")]).await;
+    let first = id(&broker).await;
+    assert_eq!(first.len(), 22, "{first:?}");
+    assert_eq!(id(&broker.upgrade().await).await, first);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -349,38 +349,6 @@ async fn brokers_and_groups_keep_their_configs_across_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn logical_version_3_drops_what_it_always_has_and_refuses_new_promises() {
-    let broker = Broker::start_configured(1, &[], |config| config.max_version = 3).await;
-    broker.create_topic("t", 1).await;
-    let mut wire = broker.connect().await;
-    set(&mut wire, T, "flush.ms", "5").await;
-    set(&mut wire, T, "compression.type", "none").await;
-    set(&mut wire, T, "retention.ms", NEVER).await;
-    let limit = "max.decompressed.message.bytes";
-    for (resource, name, value, code) in [
-        (T, limit, None, 0),
-        (BROKER, "leader.replication.throttled.rate", None, 0),
-        (T, limit, Some("5"), UnsupportedVersion.code()),
-        (T, "cleanup.policy", Some(""), UnsupportedVersion.code()),
-    ] {
-        let result = alter(&mut wire, resource, &[(name, value)]).await;
-        assert_eq!(result.0, code, "{name}: {result:?}");
-    }
-    let settings = broker
-        .client
-        .admin()
-        .get_topic("t")
-        .await
-        .expect("a topic")
-        .settings;
-    assert!(
-        !settings.keys().any(|name| name.starts_with("kafka.")),
-        "{settings:?}"
-    );
-    assert_eq!(settings["retention_ms"], "none");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_forgotten_throttle_yields_to_a_native_one_and_is_not_backed_up() {
     use imprint_proto::v1::{GetCheckpointRequest, backup_service_client::BackupServiceClient};
     let (broker, mut wire) = with_topic().await;

@@ -405,17 +405,3 @@ async fn alter_configs_spares_the_setting_and_deleting_it_gives_kafkas_default()
     assert_eq!(wire.call(1, &request).await.responses[0].error_code, 0);
     assert_eq!(setting(&broker).await.as_deref(), Some("producer"));
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_packed_below_logical_version_4() {
-    let broker = Broker::start_configured(1, &[], |config| config.max_version = 3).await;
-    let mut wire = broker.connect().await;
-    create_through_kafka(&mut wire).await;
-    assert_eq!(setting(&broker).await, None);
-    let large = batch(&vec![record(1, &[7; 100_000]); 50]);
-    let refused = wire.produce("t", 0, compressed(&large, Compression::Zstd));
-    assert_eq!(refused.await.0, MESSAGE_TOO_LARGE);
-    let small = compressed(&batch(&events(100)), Compression::Zstd);
-    assert_eq!(wire.produce("t", 0, small).await, (0, 0));
-    assert_eq!(packed(&broker).await, [false]);
-}

@@ -196,16 +196,10 @@ async fn alter_configs_cannot_reset_what_a_protected_topic_keeps_by_omitting_it(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_protection_needs_logical_version_7() {
-    let broker = Broker::start_with(1, &[("cluster.max_version", "6")]).await;
+async fn the_protection_works_at_the_oldest_served_version_and_survives_a_restart() {
+    let broker = Broker::start_with(1, &[("cluster.max_version", "7")]).await;
     broker.create_topic("t", 1).await;
     let protect = [(PROTECTED, Some("true"))];
-    let (code, message) = alter(&mut broker.connect().await, T, &protect).await;
-    assert!(
-        code != 0 && message.contains("topic-protection"),
-        "{message}"
-    );
-    let broker = broker.upgrade().await;
     assert_eq!(alter(&mut broker.connect().await, T, &protect).await.0, 0);
     let broker = broker.restart().await;
     assert_refused(delete_topic(&mut broker.connect().await).await);

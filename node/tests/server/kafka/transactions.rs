@@ -1,7 +1,7 @@
 //! Kafka's transaction APIs, at every version.
 
 use super::*;
-use crate::transactions::{read, with_topics, with_topics_and};
+use crate::transactions::{read, with_topics};
 use imprint_corpus::eventually;
 use kafka_protocol::messages::{
     add_partitions_to_txn_request::AddPartitionsToTxnTopic,
@@ -395,58 +395,6 @@ async fn late_requests_of_version_2_leave_the_next_transaction_whole() {
     )
     .await;
     assert_eq!(producer.fetch_offset(true).await, (0, 7));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_that_is_open_when_version_2_turns_on_ends_in_either_version() {
-    let level = async |broker: &Broker| {
-        let response = broker
-            .connect()
-            .await
-            .call(
-                4,
-                &ApiVersionsRequest::default()
-                    .with_client_software_name("a".into())
-                    .with_client_software_version("1".into()),
-            )
-            .await;
-        let mut features = response.finalized_features.into_iter();
-        features
-            .find(|one| &*one.name == "transaction.version")
-            .map(|one| one.max_version_level)
-    };
-    for version in [3, 5] {
-        let broker = with_topics_and(&["t"], &[("cluster.max_version", "4")]).await;
-        assert_eq!(level(&broker).await, Some(1));
-        let mut producer = Producer::init(&broker, 3).await;
-        assert_eq!(producer.add(&[0]).await, [0]);
-        assert_eq!(producer.send(0, "before").await.0, 0);
-        let broker = broker.upgrade().await;
-        eventually!(
-            "version 2 is on",
-            level(&broker).await.filter(|level| *level == 2)
-        )
-        .await;
-        (producer.wire, producer.version) = (broker.connect().await, version);
-        eventually!(
-            "the leader serves",
-            producer.write(1, "after").await,
-            |code| *code == 0
-        )
-        .await;
-        eventually!(
-            "the coordinator serves",
-            producer.end(true).await,
-            |code| *code == 0
-        )
-        .await;
-        eventually!(
-            "the marker is written",
-            read(&broker.client, "t").await,
-            |read| *read == ["before", "after"]
-        )
-        .await;
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -277,7 +277,7 @@ keys! {
         CLUSTER.lowering("may delete finished single-use transactional ids");
 
     CLUSTER_MAX_VERSION: u64 = "cluster.max_version", integer(0, 1_000_000), "0",
-        "Highest logical version that this node accepts; 0 is the newest that its binary supports. The cluster stays at the lowest limit of its nodes, which keeps a rollback possible.";
+        "Highest logical version that this node accepts, at least 7; 0 is the newest that its binary supports. The cluster stays at the lowest limit of its nodes, which keeps a rollback possible.";
 
     TOPICS_RAISE_TWO_REPLICAS: bool = "topics.raise_two_replicas", BOOLEAN, "false",
         "Whether a new topic that asks for two replicas, which survive no failure, gets three if the cluster has three nodes.",

@@ -7,7 +7,7 @@
 use super::{LinkTask, progress_of, read::Attempt, store::Checkpoint};
 use crate::mirrors::{MirrorReport, checkpoint::all_behind, groups::CopiedGroup, node_context};
 use imprint_mirror::GroupOffset;
-use imprint_node_base::{failure::Failure, support::btree, version::SOURCE_GROUPS};
+use imprint_node_base::{failure::Failure, support::btree};
 use imprint_node_state::controller::{
     ControllerState,
     mirrors::offsets::{Floors, HoldCheckpoint, SourceGroupChange, SourceGroupRecord},
@@ -49,9 +49,7 @@ impl LinkTask {
         report: &MirrorReport,
     ) -> Result<(), Failure> {
         let state = self.mirrors.node.controller();
-        if !state.versions.is_on(SOURCE_GROUPS) {
-            return Ok(());
-        }
+
         let link = state.sections.mirrors.link(&self.link)?;
         let behind = self
             .whole

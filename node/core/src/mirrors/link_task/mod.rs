@@ -176,7 +176,7 @@ impl LinkTask {
         self.notes.transactions = open
             .map(|(id, one)| ((id, one.first_offset), one.name))
             .collect();
-        let is_held = self.has_waited(MAX_HELD) && mirrors.has_safeguards();
+        let is_held = self.has_waited(MAX_HELD);
         let covered = Vec::from_iter(self.covered(&state, &report).map(MirrorName::of));
         let at_us = mirrors.clock.now_micros();
         let reading = match !covered.is_empty() && (self.whole.is_none() || is_held) {

@@ -11,7 +11,7 @@ use crate::{
     },
 };
 use imprint_mirror::{GroupOffset, SourceGroup};
-use imprint_node_base::{failure::Failure, support::btree, version::SOURCE_GROUPS};
+use imprint_node_base::{failure::Failure, support::btree};
 use imprint_node_state::controller::{
     ControllerState,
     mirrors::{
@@ -79,7 +79,7 @@ impl Checkpoint {
     fn digest(&self, group: &SourceGroup) -> u64 {
         let offsets = Vec::from_iter(group.offsets.iter().map(|one| (one, self.capped(one))));
         let is_followed = !self.unfollowed.contains_key(&group.name);
-        xxh3_64(format!("{offsets:?} {} {is_followed}", self.mode.has_safeguards).as_bytes())
+        xxh3_64(format!("{offsets:?} {is_followed}").as_bytes())
     }
 
     /// Whether a group's copy differs from the source, as after it was deleted here, or had members at the last checkpoint.
@@ -219,12 +219,12 @@ impl LinkTask {
             before.clear();
         }
         let (mirrors, before) = (&self.mirrors, &before);
-        let knows_unfollowed = mirrors.node.controller().versions.is_on(SOURCE_GROUPS);
+
         let store = async |copied: &CopiedGroup| {
             let digest = checkpoint.digest(&copied.group);
             if before.get(&copied.group.name) != Some(&digest)
                 || !copied.deleted.is_empty()
-                || knows_unfollowed && checkpoint.is_outdated(&copied.group)
+                || checkpoint.is_outdated(&copied.group)
             {
                 mirrors
                     .store_group(copied, &checkpoint.ends, checkpoint.mode)

@@ -18,9 +18,7 @@ pub(super) use round::{is_needed, spares_users};
 use super::{Mirrors, RECONCILE_INTERVAL, node_context, sources::SourceClient};
 use crate::CONTROLLER;
 use imprint_client::Client;
-use imprint_node_base::{
-    access::Principal, config::keys, failure::Failure, request::CallContext, version::STANDBY,
-};
+use imprint_node_base::{access::Principal, config::keys, failure::Failure, request::CallContext};
 use imprint_node_state::{
     controller::{
         ControllerState,
@@ -62,7 +60,6 @@ impl Mirrors {
             return Ok(None);
         };
         scope::check_names(&wanted.names)?;
-        Box::pin(self.control.need_feature(STANDBY, context)).await?;
         let spec = FollowSpec {
             schemas: wanted.schemas,
             users: wanted.users,

@@ -7,9 +7,7 @@ use crate::mirrors::{
     contains_topic,
 };
 use imprint_mirror::{SourceGroup, Survey};
-use imprint_node_base::{
-    failure::Failure, request::CallContext, support::btree, version::KEY_ORDER,
-};
+use imprint_node_base::{failure::Failure, request::CallContext, support::btree};
 use imprint_node_state::{
     consumer_groups::classic::consumer_protocol,
     controller::{ControllerState, mirrors::topics::MirrorName},
@@ -46,7 +44,7 @@ pub(super) fn at_source(case: &Case<'_>, source: &SourceFacts<'_>) -> Vec<Findin
         findings.extend(
             running
                 .into_iter()
-                .chain(lacks_order(case, group))
+                .chain(lacks_kept_messages(case, group))
                 .chain(unreadable().or_else(|| left_out(source.survey, group, floor))),
         );
     }
@@ -98,19 +96,15 @@ fn not_movable(finding: Finding) -> Finding {
     steps.into_iter().fold(finding, Finding::refuses)
 }
 
-/// A queue is not copied to a cluster that would deliver it in any order, or forget its kept messages.
-fn lacks_order(case: &Case<'_>, group: &SourceGroup) -> Option<Finding> {
-    let (first, feature) = group.offsets.iter().find_map(|one| {
-        let feature = Queue::needed_feature(&one.queue)?;
-        (!case.state.versions.is_on(feature) && contains_topic(case.mirrors, &one.topic))
-            .then_some((one, feature))
+/// A queue is not copied to a cluster that would forget its kept messages.
+fn lacks_kept_messages(case: &Case<'_>, group: &SourceGroup) -> Option<Finding> {
+    let is_unsupported = |feature| !case.state.versions.is_on(feature);
+    let first = group.offsets.iter().find(|one| {
+        Queue::needed_feature(&one.queue).is_some_and(is_unsupported)
+            && contains_topic(case.mirrors, &one.topic)
     })?;
-    let state = match feature {
-        KEY_ORDER => "key order, which needs logical version 7",
-        _ => "kept messages, which need logical version 9",
-    };
     let text = format!(
-        "queue {:?} would lack its position and its {state}",
+        "queue {:?} would lack its position and its kept messages, which need logical version 9",
         group.name
     );
     let finding = Finding::new(Code::KeyOrder, subject_of(group), Effect::Repeats, text);

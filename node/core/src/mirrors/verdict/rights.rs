@@ -4,7 +4,7 @@ use super::{Ask, Case, Code, Effect, Finding, Here, Step, Subject, seen};
 use crate::mirrors::{
     Mirrors,
     standby::{is_needed, spares_users},
-    sync::{is_gone, with_deadline},
+    sync::{HaltKind, with_deadline},
 };
 use imprint_node_base::{
     access::{
@@ -56,7 +56,7 @@ fn and_more(count: usize) -> String {
 fn deleted_topics(case: &Case<'_>) -> impl Iterator<Item = Finding> {
     let gone = case
         .records()
-        .filter(|(_, mirror)| mirror.halt.as_ref().is_some_and(is_gone));
+        .filter(|(_, mirror)| mirror.halt.as_ref().map(HaltKind::of) == Some(HaltKind::Gone));
     gone.map(|(name, _)| {
         let text = format!("topic {name:?} is gone from the source, and a failover brings it back");
         Finding::new(Code::Deleted, (Subject::Topic, name), Effect::Exposes, text).way_on(format!(

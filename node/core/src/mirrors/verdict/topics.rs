@@ -1,7 +1,7 @@
 //! The rules about the state of the mirrors.
 
 use super::{Ask, Case, Code, Effect, Finding, Here, Step, Subject};
-use crate::mirrors::sync::{is_gone, is_recreated};
+use crate::mirrors::sync::HaltKind;
 use imprint_node_state::controller::{mirrors::MirrorRecord, protection};
 use imprint_raft::planted::Bug;
 
@@ -72,20 +72,21 @@ pub(super) fn stopped(case: &Case<'_>, _: &Here) -> Vec<Finding> {
         } else {
             Effect::Loses
         };
+        let kind = HaltKind::of(halt);
         let halted = about(
             Code::Halted,
             effect,
             format!("mirror {name:?} is halted: {}", halt.reason),
         )
         .refuses(Step::Promote)
-        .when(is_recreated(halt) || halt.is_final, |one| {
+        .when(kind == HaltKind::Recreated || halt.is_final, |one| {
             one.way_on("it may have the only copy of records: fail it over to keep them, or give them up by deleting the topic here and copying it again with `imprint mirror add`")
         });
         let refuses_move = !Bug::GroupMovesOntoHaltedMirror.is_planted();
         // The source then has no offsets in the log that was copied.
-        let refuse = match is_gone(halt) || is_recreated(halt) {
-            true => Finding::always_refuses,
-            false => Finding::refuses,
+        let refuse = match kind {
+            HaltKind::Gone | HaltKind::Recreated => Finding::always_refuses,
+            HaltKind::Other => Finding::refuses,
         };
         findings.push(halted.when(refuses_move, |one| refuse(one, Step::MoveGroup)));
     }

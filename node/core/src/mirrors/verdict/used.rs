@@ -9,7 +9,7 @@ use crate::{
     },
 };
 use imprint_mirror::{SourceGroup, Survey};
-use imprint_node_base::{request::CallContext, support::btree, version::SOURCE_GROUPS};
+use imprint_node_base::{request::CallContext, support::btree};
 use imprint_node_state::controller::mirrors::offsets::SourceGroupRecord;
 use imprint_raft::planted::Bug;
 use std::collections::BTreeMap;
@@ -245,10 +245,7 @@ pub(super) fn needs_unfollowed(case: &Case<'_>) -> bool {
     let link = case.state.sections.mirrors.links.get(case.link);
     let has_groups = link.is_some_and(|link| !link.groups.is_empty())
         || case.source.is_some_and(|source| !source.groups.is_empty());
-    is_shown(case)
-        && has_groups
-        && case.state.versions.is_on(SOURCE_GROUPS)
-        && !Bug::DrilledGroupIsNotNamed.is_planted()
+    is_shown(case) && has_groups && !Bug::DrilledGroupIsNotNamed.is_planted()
 }
 
 pub(super) fn findings(case: &Case<'_>, here: &Here) -> Vec<Finding> {
@@ -260,9 +257,6 @@ pub(super) fn findings(case: &Case<'_>, here: &Here) -> Vec<Finding> {
         Finding::new(Code::UsedHere, link, Effect::Unknown, text)
     };
     let used = match &here.unfollowed {
-        None if is_shown(case) && !case.state.versions.is_on(SOURCE_GROUPS) => {
-            return vec![unknown("that needs logical version 7")];
-        }
         None => return Vec::new(),
         Some(Ok(used)) => used,
         Some(Err(failure)) => {

@@ -151,11 +151,6 @@ impl Dispatcher {
     }
 
     pub(super) fn finish_read(&mut self, id: u64, read: Result<Read, Failure>) {
-        let read = read.map(|read| match read {
-            // Before logical version 6, a claim passes over them.
-            Read::Trimmed(gap) if !self.queues.has_delays() => Read::Stretch(gap),
-            read => read,
-        });
         self.finish_job(id, read, Slot::take_read);
     }
 

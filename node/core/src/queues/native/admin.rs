@@ -11,7 +11,6 @@ use imprint_node_base::{
     failure::{Failure, Reason},
     request::CallContext,
     support::btree,
-    version::QUEUE_RETRIES,
 };
 use imprint_node_state::queues::{EndPauses, Phase, QueueChange, QueueEdit, RetryKept, TrimQueue};
 use imprint_proto::v1;
@@ -135,7 +134,6 @@ impl Queues {
         } else if !partitions.is_empty() {
             return Err(Failure::invalid("partitions", "needs a topic"));
         }
-        self.control.need_feature(QUEUE_RETRIES, context).await?;
         self.existing_queue(group, context).await?;
         let (indexes, mut chosen, mut messages) = (btree::set(partitions), Vec::new(), 0);
         let (mut retries, mut kept) = (Vec::new(), 0);

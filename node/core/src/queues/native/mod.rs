@@ -15,7 +15,6 @@ use crate::Found;
 use imprint_node_base::{
     failure::{Failure, Subreason},
     request::CallContext,
-    version::QUEUE_DELAYS,
 };
 use imprint_node_state::queues::{Ack, AckKind, QueueChange, UndoClaim, holder_of};
 use imprint_proto::{
@@ -50,7 +49,6 @@ impl Queues {
         let action = request.action();
         if let Some(pause_ms) = request.retry_after_ms {
             check_pause(&request, pause_ms)?;
-            self.control.need_feature(QUEUE_DELAYS, context).await?;
         }
         let acks = acks_of(action, request.offsets)?;
         let found = self

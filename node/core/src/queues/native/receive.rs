@@ -90,8 +90,7 @@ impl Queues {
             delivery_limit: configs.delivery_limit.into(),
             drops: configs.dead_letter_topic.is_none(),
             keeps_exhausted: configs.keeps_exhausted,
-            has_backoff: !configs.backoff_ms.is_empty() && self.has_delays()
-                || !configs.default_backoff_ms.is_empty(),
+            has_backoff: !configs.backoff_ms.is_empty() || !configs.default_backoff_ms.is_empty(),
             trimmed: reply.trimmed,
             outcomes: results.map(|result| outcome_of(result).into()).collect(),
             ..Default::default()

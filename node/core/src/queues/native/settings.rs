@@ -79,7 +79,7 @@ impl Queues {
             .zip(before.pauses_ms())
             .any(|(new, old)| new < old);
         let has_waits = is_shorter || !self.node.longest_wait(group).is_zero();
-        if !has_waits && (!self.has_order() || self.wants_order(group)) {
+        if !has_waits && self.wants_order(group) {
             return warnings;
         }
         let as_node = &CallContext::node(ASK_WITHIN.min(context.left() / 2));
@@ -143,7 +143,7 @@ impl Queues {
         };
         let order = match group.own(&SHARE_ORDER) {
             None => QueueOrder::Unspecified,
-            Some(_) if group.is_ordered() && self.has_order() => QueueOrder::Key,
+            Some(_) if group.is_ordered() => QueueOrder::Key,
             Some(_) => QueueOrder::None,
         };
         v1::QueueSettings {

@@ -8,12 +8,9 @@ use super::{CONTROLLER_TIMEOUT, VISIT_EVERY};
 use crate::{CONTROLLER, Core, duties::Work};
 use bytes::Bytes;
 use futures_util::{StreamExt, future::try_join_all, stream};
-use imprint_node_base::{config::keys, request::CallContext, version::BUCKET_CUSTODY};
+use imprint_node_base::{config::keys, request::CallContext};
 use imprint_node_state::{
-    controller::{
-        custody::{ClaimPrefix, NoteSecondOwner},
-        tiering::PauseTiering,
-    },
+    controller::custody::{ClaimPrefix, NoteSecondOwner},
     tiering::{
         SECOND_OWNER,
         ownership::{self, Mark, Place},
@@ -166,17 +163,12 @@ impl Round<'_> {
                 if ownership.sign(&self.place.prefix).is_none() {
                     ownership.note_sign(&self.place.prefix, sign.clone());
                 }
-                if self.has_claims() && ownership.proved_at(&self.place).is_some() {
+                if ownership.proved_at(&self.place).is_some() {
                     *uncontested = Some(self.place.clone());
                 }
                 self.pause(sign).await
             }
         }
-    }
-
-    fn has_claims(&self) -> bool {
-        let is_on = self.core.controller().versions.is_on(BUCKET_CUSTODY);
-        is_on && !Bug::SweepWithoutProof.is_planted()
     }
 
     /// Returns when the claim began, and the claims that it replaces. One that is `unstored` is put again: a cluster that recorded
@@ -189,7 +181,7 @@ impl Round<'_> {
         if let Some(sign) = core.node.tiering.ownership.sign(prefix) {
             return Err(Refusal::SecondOwner(sign));
         }
-        if !self.has_claims() {
+        if Bug::SweepWithoutProof.is_planted() {
             return Ok((began, Vec::new()));
         }
         let saw_claim = !self.own_claims().await?.is_empty();
@@ -284,14 +276,9 @@ impl Round<'_> {
     async fn pause(&self, sign: String) -> Result<(), String> {
         let (control, prefix) = (&self.core.control, self.place.prefix.clone());
         let context = CallContext::node(CONTROLLER_TIMEOUT);
-        let paused = match self.has_claims() {
-            true => {
-                control
-                    .mutate(NoteSecondOwner { prefix, sign }, &context)
-                    .await
-            }
-            false => control.mutate(PauseTiering { prefix }, &context).await,
-        };
+        let paused = control
+            .mutate(NoteSecondOwner { prefix, sign }, &context)
+            .await;
         paused.map(drop).map_err(|failure| failure.to_string())
     }
 

@@ -7,7 +7,6 @@ use crate::{
     controller::settings::TRANSACTIONS,
     failure::Failure,
     request::CallContext,
-    version,
 };
 use imprint_node_core::{Core, calls::Unary};
 use imprint_proto::v1::{self, position::At};
@@ -65,10 +64,8 @@ pub(super) async fn create_topic(
     mut new: NewTopic,
     context: &CallContext,
 ) -> Result<Value, Failure> {
-    if core.control.is_or_becomes_active(version::TRANSACTIONS) {
-        let transactions = new.settings.entry(TRANSACTIONS.name.to_owned());
-        transactions.or_insert_with(|| true.to_string());
-    }
+    let transactions = new.settings.entry(TRANSACTIONS.name.to_owned());
+    transactions.or_insert_with(|| true.to_string());
     let request = v1::CreateTopicRequest {
         name: new.name,
         partitions: new.partitions,

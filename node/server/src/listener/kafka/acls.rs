@@ -12,7 +12,6 @@ use crate::{
     failure::Failure,
     request::CallContext,
     support::btree,
-    version::KAFKA_ACCESS,
 };
 use imprint_proto::v1::{self, BindingOperation, BindingResource};
 use kafka_protocol::{
@@ -94,12 +93,9 @@ pub(super) async fn create(call: &Call, request: CreateAclsRequest) -> CreateAcl
     let allowed = call
         .require(Right::Alter, Resource::Cluster)
         .and_then(|()| request.creations.iter().try_for_each(check_not_filter));
-    let is_on = call.core.controller().versions.is_on(KAFKA_ACCESS);
+
     let mut response = CreateAclsResponse::default();
-    for creations in request
-        .creations
-        .chunks(if is_on { MAX_ACLS_PER_USER } else { 1 })
-    {
+    for creations in request.creations.chunks(MAX_ACLS_PER_USER) {
         let parsed = creations
             .iter()
             .map(|one| allowed.clone().and_then(|()| from_kafka(one)));
@@ -107,7 +103,7 @@ pub(super) async fn create(call: &Call, request: CreateAclsRequest) -> CreateAcl
         let valid = Vec::from_iter(parsed.iter().flatten());
         let stored = match valid[..] {
             [] => Ok(()),
-            [one] if !is_on => store_as_grant(call, one, &context).await,
+
             _ => store(call, &valid, &context).await,
         };
         for one in &parsed {
@@ -143,27 +139,6 @@ fn check_not_filter(acl: &AclCreation) -> Result<(), Failure> {
 async fn store(call: &Call, bindings: &[&Binding], context: &CallContext) -> Result<(), Failure> {
     let bindings = bindings.iter().map(|one| one.to_wire()).collect();
     let request = v1::CreateBindingsRequest { bindings };
-    call.core.call(request, context).await.map(drop)
-}
-
-/// Until the cluster can store bindings, it accepts those that a grant can stand for.
-async fn store_as_grant(
-    call: &Call,
-    binding: &Binding,
-    context: &CallContext,
-) -> Result<(), Failure> {
-    let mut nearest = binding.clone();
-    match binding.to_wire().operation() {
-        // The right to write any topic includes it.
-        BindingOperation::IdempotentWrite if !binding.deny => return Ok(()),
-        BindingOperation::DescribeConfigs => nearest.operation = BindingOperation::Describe.into(),
-        _ => {}
-    }
-    let Some(acl) = nearest.as_grant() else {
-        // Its error names the feature.
-        return store(call, &[binding], context).await;
-    };
-    let request = v1::CreateAclsRequest { acls: vec![acl] };
     call.core.call(request, context).await.map(drop)
 }
 

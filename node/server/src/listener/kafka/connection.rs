@@ -12,7 +12,6 @@ use crate::{
     config::keys,
     failure::Failure,
     listener::{accept::Accepted, stalled::time_is_up},
-    version::KAFKA,
 };
 use bytes::Bytes;
 use imprint_node_core::{Core, Pipeline};
@@ -135,7 +134,7 @@ impl Reader {
             .caller
             .lock()
             .context(core.limits().default_deadline);
-        let active = timeout(context.left(), core.control.need_feature(KAFKA, &context)).await?;
+        let active = timeout(context.left(), core.control.need_served_version(&context)).await?;
         active.map_err(Closed::Unavailable)?;
         core.control.wait_initial_version(&context).await;
         core.logins

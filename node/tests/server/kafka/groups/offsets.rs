@@ -192,20 +192,6 @@ async fn the_empty_group_id_takes_commits_and_is_listed_described_and_deleted() 
     assert_eq!(client.delete_group().await, GroupIdNotFound.code());
 }
 
-#[tokio::test]
-async fn logical_version_5_stores_no_negative_offset_empty_group_or_empty_id() {
-    let broker = Broker::start_with(1, &[("cluster.max_version", "5")]).await;
-    broker.create_topic("t", 2).await;
-    let mut client = outsider(&broker, "g").await;
-    assert_eq!((client.commit(1).await, client.commit(-2).await), (0, 0));
-    assert_eq!(client.committed().await, (-1, -1));
-    assert_eq!(&*client.describe().await.group_state, "Dead");
-    assert_eq!(
-        outsider(&broker, "").await.commit(1).await,
-        InvalidGroupId.code()
-    );
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_and_mirrors_keep_negative_offsets_and_the_empty_group_id() {
     let (source, dir) = (broker().await, TempDir::new().unwrap());

@@ -124,16 +124,6 @@ async fn a_consumer_that_keeps_crashing_meets_the_backoff_until_a_retry_is_asked
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn version_6_neither_pauses_after_a_crash_nor_ends_pauses() {
-    let broker = with_backoff(&[("cluster.max_version", "6")]).await;
-    for deliveries in 1..=3 {
-        crash_at(&broker, deliveries).await;
-    }
-    let error = broker.client.queues().retry("g", None, &[]).await;
-    assert_eq!(error.unwrap_err().reason(), Some("FEATURE_INACTIVE"));
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_short_retention_is_warned_of_before_the_first_worker() {
     let broker = Broker::start().await;
     let (client, admin) = (&broker.client, broker.client.admin());

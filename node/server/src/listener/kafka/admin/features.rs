@@ -1,11 +1,10 @@
-//! Kafka's features, in ApiVersions and UpdateFeatures. Their levels follow the logical version, which is also their epoch.
+//! Kafka's features, in ApiVersions and UpdateFeatures. Their levels are fixed, and their epoch is the logical version.
 
 use super::audit;
 use crate::{
     access::{Resource, Right},
     failure::Failure,
     listener::kafka::{Call, errors},
-    version,
 };
 use kafka_protocol::{
     ResponseError,
@@ -17,57 +16,37 @@ use kafka_protocol::{
     },
 };
 
-/// Kafka's features, each with its levels and the feature of Imprint that brings them. Before the first, it is at 0.
-const FEATURES: [(&str, &[(i16, &str)]); 4] = [
-    ("group.version", &[(1, version::CONSUMER_PROTOCOL)]),
+/// Kafka's features, with their levels.
+const FEATURES: [(&str, i16); 4] = [
+    ("group.version", 1),
     // Tools choose their requests by it. This is 4.0-IV3.
-    ("metadata.version", &[(25, version::KAFKA)]),
+    ("metadata.version", 25),
     // Level 2 has dead letters.
-    ("share.version", &[(2, version::SHARE_GROUPS)]),
-    (
-        "transaction.version",
-        &[
-            (1, version::TRANSACTIONS),
-            (2, version::TRANSACTION_VERSION_2),
-        ],
-    ),
+    ("share.version", 2),
+    ("transaction.version", 2),
 ];
-
-fn active_level(call: &Call, name: &str) -> i16 {
-    let state = call.core.controller();
-    let named = FEATURES.iter().filter(|(known, _)| *known == name);
-    let mut levels = named.flat_map(|(_, levels)| *levels);
-    let active = levels.rfind(|(_, feature)| state.versions.is_on(feature));
-    active.map_or(0, |(level, _)| *level)
-}
 
 pub(crate) fn with_features(call: &Call, mut response: ApiVersionsResponse) -> ApiVersionsResponse {
     if call.version < 3 {
         return response;
     }
-    // Read first: a client ignores the levels of an epoch that it has seen.
+
     response.finalized_features_epoch = call.core.controller().versions.active().into();
-    for (name, levels) in FEATURES {
+    for (name, level) in FEATURES {
         // Clients that send version 3 reject a range that starts at 0.
         if call.version >= 4 {
-            let highest = levels.last().map_or(0, |(level, _)| *level);
             let supported = SupportedFeatureKey::default()
                 .with_name(name.into())
-                .with_min_version(if name == "metadata.version" {
-                    highest
-                } else {
-                    0
-                })
-                .with_max_version(highest);
+                .with_min_version(if name == "metadata.version" { level } else { 0 })
+                .with_max_version(level);
             response.supported_features.push(supported);
         }
-        if let level @ 1.. = active_level(call, name) {
-            let finalized = FinalizedFeatureKey::default()
-                .with_name(name.into())
-                .with_min_version_level(level)
-                .with_max_version_level(level);
-            response.finalized_features.push(finalized);
-        }
+
+        let finalized = FinalizedFeatureKey::default()
+            .with_name(name.into())
+            .with_min_version_level(level)
+            .with_max_version_level(level);
+        response.finalized_features.push(finalized);
     }
     response
 }
@@ -90,7 +69,7 @@ pub(crate) async fn update(call: &Call, request: UpdateFeaturesRequest) -> Updat
         Ok(action) => action,
         Err(failure) => return refused(errors::code(&failure), &failure),
     };
-    let checked = updates.iter().try_for_each(|one| check(call, one));
+    let checked = updates.iter().try_for_each(check);
     action.ended(checked.as_ref().err());
     if let Err(failure) = checked {
         return refused(ResponseError::InvalidUpdateVersion.code(), &failure);
@@ -105,9 +84,10 @@ pub(crate) async fn update(call: &Call, request: UpdateFeaturesRequest) -> Updat
         .with_results(results.collect())
 }
 
-fn check(call: &Call, update: &FeatureUpdateKey) -> Result<(), Failure> {
+fn check(update: &FeatureUpdateKey) -> Result<(), Failure> {
     let (name, wanted) = (update.feature.as_str(), update.max_version_level);
-    match active_level(call, name) {
+    let known = FEATURES.iter().find(|(known, _)| *known == name);
+    match known.map_or(0, |(_, level)| *level) {
         level if level == wanted => Ok(()),
         level => Err(Failure::invalid(
             "feature_updates",

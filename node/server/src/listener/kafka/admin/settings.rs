@@ -9,7 +9,7 @@ use crate::{
     config::keys,
     controller::{
         TopicRecord,
-        configs::{self, Definition, MAX_RECORD_BYTES, MIN_INSYNC_REPLICAS, PREFIX, TOPIC},
+        configs::{self, Definition, MAX_RECORD_BYTES, MIN_INSYNC_REPLICAS, TOPIC},
         protection::is_protected,
         settings::{
             self, COMPACTION, Change, Kind, MAX_BATCH_BYTES, MAX_COMPACTION_LAG_MS,
@@ -18,7 +18,7 @@ use crate::{
         },
     },
     failure::Failure,
-    version::{self, COMPACTION_SETTINGS, KAFKA_CONFIGS, PACKED_BATCHES, TIERING},
+    version::{self},
 };
 use imprint_node_core::Core;
 use kafka_protocol::messages::{
@@ -119,13 +119,7 @@ impl<'a> Translation<'a> {
             }
         }
         self.check_lags(&change.clone().apply(current), edits)?;
-        let asks_to_tier = |name: &str, value: &str| name == TIERED.name && value == "true";
-        change
-            .set
-            .retain(|name, value| !self.is_dropped(name) || asks_to_tier(name, value));
-        change
-            .unset
-            .retain(|name| !self.is_dropped(name) && self.may_exist(name));
+        change.unset.retain(|name| self.may_exist(name));
         Ok(change)
     }
 
@@ -166,16 +160,6 @@ impl<'a> Translation<'a> {
                 excuse(self.core, min, Failure::invalid("configs", problem))
             }
         }
-    }
-
-    /// Earlier logical versions accept these and ignore them, and so does a cluster that stays at one of those.
-    fn is_dropped(&self, setting: &str) -> bool {
-        let is_ignored = |feature| {
-            [PACKED_BATCHES, COMPACTION_SETTINGS, KAFKA_CONFIGS, TIERING].contains(&feature)
-                && !self.core.control.is_or_becomes_active(feature)
-        };
-        settings::feature_of(setting).is_some_and(is_ignored)
-            && setting.strip_prefix(PREFIX) != Some(MAX_RECORD_BYTES.name)
     }
 
     fn may_exist(&self, setting: &str) -> bool {
@@ -254,7 +238,7 @@ impl<'a> Translation<'a> {
         let is_listed = |config: &&Definition| match config.name {
             name if Some(name) == COMPACTION.kafka => compacts && is_on(version::COMPACTION),
             name if Some(name) == PROTECTED.kafka => is_protected(settings),
-            name if name == MAX_RECORD_BYTES.name => is_on(KAFKA_CONFIGS),
+
             _ => true,
         };
         let described = |config| self.describe_one(settings, config, replication);

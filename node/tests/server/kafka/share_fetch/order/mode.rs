@@ -129,25 +129,3 @@ async fn a_reset_to_the_start_offset_lets_a_stuck_queue_change_its_mode() {
     member.expect("a0").await;
     member.step(Accept, "a0", "a1").await;
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn version_6_refuses_the_order_until_it_is_upgraded() {
-    let broker = Broker::start_with(1, &[("cluster.max_version", "6")]).await;
-    broker.create_topic("t", 1).await;
-    let queue = Queue::existing(&broker, "t");
-    let error = queue.set_order(QueueOrder::Key).await.unwrap_err();
-    assert_eq!(error.reason(), Some("FEATURE_INACTIVE"), "{error}");
-    assert_says(queue.alter_order(Some("key")).await, "key-order");
-    queue.write("a0 a1").await;
-    let mut member = queue.member(Kind::Grpc, "one").await;
-    member.expect("a0 a1").await;
-    member.finish(Accept, "a0").await;
-    member.finish(Accept, "a1").await;
-    drop(member);
-
-    let broker = broker.upgrade().await;
-    let queue = Queue::existing(&broker, "t");
-    eventually!("the order is set", queue.set_order(QueueOrder::Key).await).await;
-    queue.write("a2 a3").await;
-    queue.member(Kind::Grpc, "one").await.expect("a2").await;
-}

@@ -22,7 +22,6 @@ use crate::{
     },
     request::CallContext,
     support::btree,
-    version::KAFKA_PARITY,
 };
 use imprint_node_core::configs::GroupConfigs;
 use imprint_proto::v1;
@@ -301,13 +300,6 @@ impl<'a> Alter<'a> {
                 command.brokers =
                     checked(name, asked, configs::BROKER, broker::known, |_, _| Ok(()))?;
                 broker::check(core, &command.brokers)?;
-                let limit = command.brokers[name].get(configs::MAX_RECORD_BYTES.name);
-                // Older nodes would not enforce it.
-                if limit.is_some_and(Option::is_some) {
-                    core.control
-                        .need_feature(KAFKA_PARITY, &self.context)
-                        .await?;
-                }
             }
             Target::Group(name) => {
                 command.groups = checked(

@@ -1,5 +1,7 @@
 // Numbers and times as text. NaN and null mean unknown.
 
+/** @import { Figure } from "./types.js" */
+
 export const UNKNOWN = "–";
 
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
@@ -10,6 +12,15 @@ const short = new Intl.NumberFormat("en", { notation: "compact", maximumSignific
 export function integer(value) {
   if (value === null || value === undefined || Number.isNaN(value)) return UNKNOWN;
   return whole.format(typeof value === "string" ? BigInt(value) : value);
+}
+
+/**
+ * @param {Figure} figure
+ * @param {(value: number) => string} format
+ */
+export function figure({ value, missing }, format = integer) {
+  if (value === null) return `unknown (${missing})`;
+  return missing ? `at least ${format(value)} (the rest is ${missing})` : format(value);
 }
 
 /** @param {number} value */

@@ -1,5 +1,8 @@
 // The responses of node/server/src/listener/console. Offsets and node ids are decimal strings.
 
+/** Exact without `missing`. Otherwise a lower bound, or null. */
+export type Figure = { value: number | null; missing: string | null };
+
 export interface Responses {
   session: Session;
   cluster: Cluster;

@@ -19,6 +19,7 @@ pub mod batch;
 pub mod compaction;
 pub mod envelope;
 pub mod envelopes;
+mod figure;
 pub mod frame;
 pub mod ids;
 pub mod kafka;

@@ -3,6 +3,7 @@
 pub mod btree;
 pub mod contexts;
 pub mod escape;
+pub mod figure;
 pub mod fan_out;
 pub mod http_client;
 pub mod list;

@@ -34,7 +34,7 @@ test("a topic with two replicas gets a warning, with the command for three", asy
   await page.goto(cluster.url());
   await see(card(page, "Needs attention"), /Topic pair has two replicas.*imprint topic set-replication pair 3/);
   await page.goto(`${cluster.url()}#/topics/pair`);
-  await see(page, /Two replicas survive no failure.*imprint topic set-replication pair 3/);
+  await see(page, /two replicas, which survive no failure.*imprint topic set-replication pair 3/);
   await cluster.run("topic delete pair --yes");
 });
 
@@ -147,7 +147,7 @@ test("a queue shows the messages that it keeps", async (page) => {
   await cluster.run("group configure sorters --max-deliveries 2 --backoff 1ms");
   const worker = cluster.spawn(IMPRINT, ["consume", "parcels", "--queue", "sorters", "--exec", "false"]);
   await page.goto(`${cluster.url()}#/groups/sorters`);
-  await see(page.locator("main"), "1 message kept after too many failed deliveries");
+  await see(page.locator("main"), /1 message.* kept after too many failed deliveries/);
   worker.kill();
   await cluster.run("topic delete parcels --yes");
 });
@@ -181,9 +181,9 @@ test("every page works with a node down, and the console recovers from an outage
   await page.goto(cluster.url());
   const attention = card(page, "Needs attention");
   await see(attention, "Node 2 is down");
-  await see(attention, /^1 partition without a leader. In remote/);
-  await see(attention, /under-replicated partitions.*orders/);
-  await hasTexts(page.locator(".stats dd"), ["2 of 3", "2", "7 + 16 internal", "–", "–"]);
+  await see(attention, "Partition remote/0 has no leader");
+  await see(attention, "Partition orders/0, replica on node 2");
+  await see(page.locator(".stats"), "at least 1.2K (the rest is unavailable)");
   await review(page, "overview-down");
   await press(page, "orders");
   await hasCount(page.locator(".map .offline"), 6);

@@ -59,7 +59,7 @@ export class History {
       if (step > 0 && step < MAX_STEP_MS) addRates(sample, previous, cluster);
       else this.#append(cluster.time_ms, sample);
     }
-    for (const { group, lag } of cluster.lags) add(sample, `lag ${group}`, lag);
+    for (const { group, lag } of cluster.lags) sample.set(`lag ${group}`, lag.missing ? NaN : (lag.value ?? NaN));
     this.#append(cluster.time_ms, sample);
   }
 

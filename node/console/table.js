@@ -2,7 +2,7 @@
 
 /** @import { Content } from "./dom.js" */
 import { h } from "./dom.js";
-import { integer } from "./format.js";
+import { figure, integer } from "./format.js";
 import { empty } from "./widgets.js";
 
 const PAGE_ROWS = 50;
@@ -26,6 +26,12 @@ const PAGE_ROWS = 50;
 export function numeric(title, value, format = integer) {
   return { title, numeric: true, cell: (row) => format(value(row)), sort: (row) => -value(row) || 0 };
 }
+
+/** @type {<Row>(title: string, of: (row: Row) => import("./types.js").Figure, format?: (value: number) => string) => Column<Row>} */
+export const figures = (title, of, format) => ({
+  ...numeric(title, (row) => of(row).value ?? NaN),
+  cell: (row) => figure(of(row), format),
+});
 
 /** @template Row */
 export class Table {

@@ -6,6 +6,7 @@ export type Figure = { value: number | null; missing: string | null };
 export interface Responses {
   session: Session;
   cluster: Cluster;
+  health: Report;
   topic: Topic;
   verify: Verification[];
   groups: { groups: GroupSummary[]; next: string };
@@ -66,7 +67,7 @@ export interface Cluster {
   /** The nodes that the sums include. */
   reporting: string[];
   topics: TopicSummary[];
-  lags: { group: string; topic: string; lag: number }[];
+  lags: { group: string; topics: string[]; lag: Figure }[];
   /** Null without `describe` on the cluster. */
   details: Details | null;
 }
@@ -76,10 +77,13 @@ export interface Details {
   controller: string;
   nodes: ClusterNode[];
   joining: string[];
-  health: Health;
+  messages: Figure;
+  bytes: Figure;
   moves: number;
   latency_bounds: number[];
 }
+
+export type Report = { problems: string[]; warnings: string[] };
 
 /** Numbers of partitions. Null if a live node did not reply. */
 export type Health = { leaderless: number; under_replicated: number } | null;
@@ -96,7 +100,7 @@ export interface ClusterNode {
   leaving: boolean;
   replicas: number;
   leaders: number;
-  disk: { state: "enough" | "low" | "full"; free: number; total: number; slow: boolean; cause: string } | null;
+  disk: { state: "enough" | "low" | "full"; free: number; total: number } | null;
   activity: Activity | null;
 }
 
@@ -106,7 +110,6 @@ export interface Activity {
   messages_in: number;
   commits: number[];
   syncs: number[];
-  problems: string[];
 }
 
 export interface TopicSummary {
@@ -118,11 +121,12 @@ export interface TopicSummary {
   health: Health;
   bytes_in: number;
   bytes_out: number;
-  stored_bytes: number;
-  stored_messages: number;
+  stored_bytes: Figure;
+  stored_messages: Figure;
 }
 
-export interface Topic {
+export interface Topic extends Record<"messages" | "bytes" | "remote_bytes", Figure> {
+  warning: string | null;
   replication: number;
   settings: Record<string, string>;
   /** Null without the right to see settings. */
@@ -177,7 +181,8 @@ export interface GroupSummary {
   queue: boolean;
 }
 
-export interface Group {
+export interface Group extends Record<"lag" | "oldest_ms", Figure> {
+  problems: string[];
   queue: false;
   generation: number;
   coordinator: string;
@@ -189,6 +194,7 @@ export interface Group {
 }
 
 export interface Member {
+  lag: Figure;
   id: string;
   static_name: string;
   client: string;
@@ -203,13 +209,16 @@ export interface GroupPartition {
   owner: string;
   rebalancing: boolean;
   committed: string | null;
-  /** This and the lags are null while the partition has no leader. */
+  /** Null while the partition has no leader. */
   end: string | null;
-  lag: number | null;
+  lag: Figure;
   lag_ms: number | null;
 }
 
-export interface Queue {
+export interface Queue extends Record<"backlog" | "in_flight" | "redeliveries" | "blocked" | "kept" | "not_due", Figure> {
+  /** Null if no message waits or is delayed. */
+  next_due_ms: number | null;
+  problems: string[];
   queue: true;
   may_reset: boolean;
   may_delete: boolean;
@@ -241,18 +250,11 @@ export interface QueuePartition {
   accepted: number;
   rejected: number;
   exhausted: number;
-  dropped: number;
   kept: number;
   first_kept: string | null;
-  dead_letter_error: string;
   waiting: number;
   delayed: number | null;
-  /** Null if no message waits or is delayed. */
-  next_due_ms: number | null;
-  trimmed: number;
-  warnings: string[];
   ordered: boolean;
-  blocked: number;
   blockers: Blocker[];
 }
 

@@ -122,6 +122,16 @@ export function notice(tone, ...content) {
 }
 
 /**
+ * One cause often affects every partition, so only the first are shown.
+ * @param {string[]} problems
+ */
+export function warnings(problems) {
+  const lines = problems.map((text) => h("p", {}, sentence(text)));
+  const more = lines.splice(MAX_PROBLEMS).length;
+  return lines.length > 0 && notice("warning", ...lines, more > 0 && h("p", {}, `and ${integer(more)} more`));
+}
+
+/**
  * @param {string} title
  * @param {...Content} hint
  */

@@ -66,6 +66,7 @@ impl Missing {
             Self::Unavailable => Some("unavailable"),
             Self::Hidden => Some("hidden by rights"),
             Self::NotSampled => Some("not yet sampled"),
+            Self::NoPosition => Some("without a position yet"),
             Self::Cut => Some("not counted"),
         }
     }

@@ -5,10 +5,9 @@
 import { call, Remote } from "../api.js";
 import { chart } from "../chart.js";
 import { h } from "../dom.js";
-import { compact, duration, integer, plural, ranges, UNKNOWN } from "../format.js";
-import { sum } from "../history.js";
-import { numeric, Table } from "../table.js";
-import { badge, card, empty, heading, link, loaded, messageLink, notice, stats } from "../widgets.js";
+import { compact, duration, figure, integer, ranges, UNKNOWN } from "../format.js";
+import { figures, numeric, Table } from "../table.js";
+import { badge, card, empty, heading, link, loaded, messageLink, stats, warnings } from "../widgets.js";
 import { deleteGroupAction } from "./delete-group.js";
 import { groupBadge, hostOf } from "./groups.js";
 import { queueView } from "./queue.js";
@@ -34,7 +33,7 @@ export function groupPage(context, name) {
     { title: "Client", cell: (member) => h("span.name", {}, member.client) },
     { title: "Host", cell: hostOf },
     { title: "Assignment", cell: (member) => assignment(owned(member)) },
-    numeric("Lag", (member) => totalLag(owned(member))),
+    figures("Lag", (member) => member.lag),
     numeric("Since heartbeat", (member) => member.last_heartbeat_ms ?? NaN, duration),
   ]);
   /** @type {Table<GroupPartition>} */
@@ -45,7 +44,7 @@ export function groupPage(context, name) {
       { title: "Member", cell: (one) => h("span.name", {}, memberName(one.owner) || UNKNOWN), sort: (one) => one.owner },
       { title: "Committed offset", numeric: true, cell: (one) => messageLink(one.topic, one.partition, one.committed) },
       { title: "High watermark", numeric: true, cell: (one) => integer(one.end) },
-      numeric("Lag", (one) => one.lag ?? NaN),
+      figures("Lag", (one) => one.lag),
       numeric("Oldest unread", (one) => one.lag_ms || NaN, duration),
     ],
     (one, filter) => `${one.topic} ${memberName(one.owner)}`.toLowerCase().includes(filter),
@@ -53,12 +52,11 @@ export function groupPage(context, name) {
 
   /** @param {Group} data */
   function view(data) {
-    const unknown = data.partitions.filter((one) => one.lag === null).length;
     return [
-      unknown > 0 && notice("warning", `The lag of ${plural(unknown, "unavailable partition")} is unknown.`),
+      data.members.length > 0 && warnings(data.problems),
       stats({
-        Lag: integer(totalLag(data.partitions)),
-        "Oldest unread": duration(data.partitions.reduce((oldest, one) => Math.max(oldest, one.lag_ms ?? 0), 0) || null),
+        Lag: figure(data.lag),
+        "Oldest unread": figure(data.oldest_ms, duration),
         Members: integer(data.members.length),
         Generation: integer(data.generation),
         Coordinator: `Node ${data.coordinator}`,
@@ -86,11 +84,6 @@ function badges(group) {
   const { members, partitions, kafka_state } = group;
   const rebalancing = /Rebalance|Reconciling/.test(kafka_state) || partitions.some((one) => one.rebalancing);
   return [rebalancing ? badge("info", "Rebalancing") : groupBadge(members.length), kafka_state && badge("neutral", "Kafka")];
-}
-
-/** @param {GroupPartition[]} partitions */
-function totalLag(partitions) {
-  return sum(partitions.map((one) => one.lag ?? NaN));
 }
 
 /** @param {GroupPartition[]} partitions */

@@ -6,8 +6,10 @@ import { pages, Remote } from "../api.js";
 import { sparkline } from "../chart.js";
 import { h } from "../dom.js";
 import { plural, UNKNOWN } from "../format.js";
-import { numeric, Table } from "../table.js";
+import { figures, numeric, Table } from "../table.js";
 import { badge, card, code, empty, heading, link, loaded, notice } from "../widgets.js";
+
+const UNSAMPLED = { topics: [], lag: { value: null, missing: "not yet sampled" } };
 
 /** @param {number} members */
 export function groupBadge(members) {
@@ -24,23 +26,18 @@ export function groupsPage({ cluster, history, session, signal }) {
   const list = new Remote(() => pages("groups", (page) => page.groups, signal)).follow(signal);
 
   /** @param {GroupSummary} group */
-  const topics = ({ name }) => {
-    const lags = cluster.data?.lags.filter((lag) => lag.group === name) ?? [];
-    return h(
-      "span.name",
-      {},
-      lags.flatMap(({ topic }, at) => [at > 0 && ", ", link("topics", topic)]),
-    );
-  };
+  const sampled = ({ name }) => cluster.data?.lags.find((lag) => lag.group === name) ?? UNSAMPLED;
+  /** @param {GroupSummary} group */
+  const topics = (group) => sampled(group).topics.flatMap((topic, at) => [at > 0 && ", ", link("topics", topic)]);
   /** @type {Table<GroupSummary>} */
   const table = new Table(
     [
       { title: "Name", cell: (group) => link("groups", group.name), sort: (group) => group.name },
       { title: "Type", cell: (group) => (group.queue ? "Queue" : "Consumer"), sort: (group) => Number(group.queue) },
       { title: "Status", cell: (group) => groupBadge(group.members) },
-      { title: "Topics", cell: topics },
+      { title: "Topics", cell: (group) => h("span.name", {}, topics(group)) },
       numeric("Members", (group) => group.members),
-      numeric("Lag", (group) => history.latest(`lag ${group.name}`)),
+      figures("Lag", (group) => sampled(group).lag),
       { title: "Trend", cell: (group) => sparkline(history, `lag ${group.name}`) },
     ],
     (group, filter) => group.name.toLowerCase().includes(filter),

@@ -4,14 +4,10 @@
 /** @import { Blocker, Member, Queue, QueuePartition } from "../types.js" */
 import { chart } from "../chart.js";
 import { h } from "../dom.js";
-import { compact, duration, integer, plural } from "../format.js";
-import { sum } from "../history.js";
+import { compact, duration, figure, integer } from "../format.js";
 import { numeric, Table } from "../table.js";
-import { card, empty, facts, link, messageLink, notice, stats } from "../widgets.js";
+import { card, empty, facts, link, messageLink, stats, warnings } from "../widgets.js";
 import { hostOf } from "./groups.js";
-
-/** One cause often affects every partition. */
-const MAX_WARNINGS = 3;
 
 /** @type {Record<Blocker["state"], string>} */
 const STATES = {
@@ -63,41 +59,19 @@ export function queueView(history, name) {
 
   /** @param {Queue} data */
   return (data) => {
-    /** @param {(one: QueuePartition) => number | null} of */
-    const total = (of) => integer(sum(data.partitions.map((one) => of(one) ?? 0)));
-    const unknown = data.partitions.filter((one) => one.start !== null && one.backlog === null).length;
-    const stuck = data.partitions.find((one) => one.dead_letter_error);
-    const dropped = sum(data.partitions.map((one) => one.dropped));
-    const kept = sum(data.partitions.map((one) => one.kept));
-    const trimmed = sum(data.partitions.map((one) => one.trimmed));
-    const warnings = data.partitions.flatMap((one) => one.warnings.map((text) => `${one.topic}/${one.partition}: ${text}.`));
-    const nextDue = data.partitions.reduce((least, one) => Math.min(least, one.next_due_ms ?? Infinity), Infinity);
     const isOrdered = data.partitions.some((one) => one.ordered);
     const blocking = data.partitions
       .flatMap(({ topic, partition, blockers }) => blockers.map((one) => ({ topic, partition, ...one })))
       .sort((a, b) => b.blocked - a.blocked);
     return [
-      trimmed > 0 && notice("warning", `${plural(trimmed, "unfinished message")} removed by retention or a trim.`),
-      warnings.length > 0 && notice("warning", warnings.slice(0, MAX_WARNINGS).join(" ")),
-      kept > 0 &&
-        notice(
-          "warning",
-          `${plural(kept, "message")} kept after too many failed deliveries. "imprint group retry" delivers them again.`,
-        ),
-      dropped > 0 &&
-        notice("warning", `${plural(dropped, "message")} dropped at the delivery limit, or removed from the topic while kept.`),
-      unknown > 0 && notice("warning", `The backlog of ${plural(unknown, "unavailable partition")} is unknown.`),
-      stuck && notice("warning", `Dead letters cannot be written: ${stuck.dead_letter_error}`),
+      warnings(data.problems),
       stats({
-        Backlog: total((one) => one.backlog),
-        "In flight": total((one) => one.in_flight),
-        ...(kept > 0 && { Kept: integer(kept) }),
-        ...(isOrdered && { Blocked: total((one) => one.blocked) }),
-        ...(nextDue < Infinity && {
-          "Not due": total((one) => one.waiting + (one.delayed ?? 0)),
-          "Next due in": duration(nextDue),
-        }),
-        Redeliveries: total((one) => one.redeliveries),
+        Backlog: figure(data.backlog),
+        "In flight": figure(data.in_flight),
+        ...(Boolean(data.kept.value) && { Kept: figure(data.kept) }),
+        ...(isOrdered && { Blocked: figure(data.blocked) }),
+        ...(data.next_due_ms !== null && { "Not due": figure(data.not_due), "Next due in": duration(data.next_due_ms) }),
+        Redeliveries: figure(data.redeliveries),
         Workers: integer(data.members.length),
         Coordinator: `Node ${data.coordinator}`,
       }),

@@ -6,7 +6,7 @@
 import { call, Remote } from "../api.js";
 import { chart } from "../chart.js";
 import { h } from "../dom.js";
-import { clock, duration, integer, plural, rate, sentence, size, UNKNOWN } from "../format.js";
+import { clock, duration, figure, integer, plural, rate, sentence, size, UNKNOWN } from "../format.js";
 import { sum } from "../history.js";
 import { numeric, Table } from "../table.js";
 import {
@@ -25,7 +25,6 @@ import {
   stats,
 } from "../widgets.js";
 import { produceAction } from "./produce.js";
-import { threeReplicasHint } from "./topics.js";
 
 /** With more partitions, the map's cells are small and have no numbers. */
 const MAX_NUMBERED = 64;
@@ -91,16 +90,15 @@ export function topicPage(context, name) {
     ];
     const { busy, error } = verification;
     const outcome = error ? notice("bad", sentence(error.message)) : verification.data;
-    const groups = cluster.data?.lags.filter((lag) => lag.topic === name) ?? [];
-    const fragile = data.replication === 2 && !name.startsWith("@");
+    const groups = cluster.data?.lags.filter((lag) => lag.topics.includes(name)) ?? [];
     const isTiered = data.settings.tiered === "true" || rows.some((row) => row.tier?.remote_bytes);
     return [
-      fragile && notice("warning", "Two replicas survive no failure. ", ...threeReplicasHint(name)),
+      data.warning && notice("warning", sentence(data.warning)),
       stats({
         Partitions: integer(rows.length),
         "Replication factor": integer(data.replication),
-        Messages: integer(sum(rows.map(messageCount))),
-        "Size before replication": size(sum(rows.map((row) => row.log?.bytes ?? NaN))),
+        Messages: figure(data.messages),
+        "Size before replication": figure(data.bytes, size),
       }),
       card(
         "Replica map",
@@ -108,7 +106,7 @@ export function topicPage(context, name) {
         busy ? notice("info", "Reading and comparing every replica…") : outcome,
         replicaMap(rows, partitions),
       ),
-      isTiered && tierCard(rows, tiers),
+      isTiered && tierCard(figure(data.remote_bytes, size), rows, tiers),
       moving.size > 0 && card("Moves", null, moves.view(data.moves)),
       h("div.pair", {}, chart("Throughput", history, traffic, rate), details(data, groups)),
       card("Partitions", partitions.search("Filter by number or status"), partitions.view(rows)),
@@ -125,7 +123,7 @@ export function topicPage(context, name) {
 function details(topic, groups) {
   const links = groups.flatMap(({ group }, at) => [at > 0 && ", ", link("groups", group)]);
   const settings = Object.entries(topic.settings).map(setting);
-  return card("Details", null, facts([["Consumer groups", links.length ? links : "None"], ...settings]));
+  return card("Details", null, facts([["Consumer groups", links.length ? links : "None sampled that you may see"], ...settings]));
 }
 
 /**
@@ -159,7 +157,7 @@ function partitionTable(topic) {
             row.replicas.map((replica) => cell(row, replica, replica.node)),
           ),
       },
-      numeric("Replica lag", (row) => (row.log ? Math.max(...row.replicas.map((replica) => Number(replica.lag))) : NaN)),
+      numeric("Replica lag", (row) => Math.max(...row.replicas.map((replica) => Number(replica.lag ?? NaN)))),
       { title: "Start offset", numeric: true, cell: (row) => integer(row.log?.start) },
       { title: "High watermark", numeric: true, cell: (row) => integer(row.log?.end) },
       numeric("Size", (row) => row.log?.bytes ?? NaN, size),
@@ -171,11 +169,11 @@ function partitionTable(topic) {
 }
 
 /**
+ * @param {string} total
  * @param {Row[]} rows
  * @param {Table<Row>} table
  */
-function tierCard(rows, table) {
-  const total = size(sum(rows.map((row) => row.tier?.remote_bytes ?? NaN)));
+function tierCard(total, rows, table) {
   const failing = rows.find((row) => row.tier?.problem);
   return card(
     "Tiered storage",
@@ -206,11 +204,6 @@ function moveTable() {
       cell: ({ copied_bytes: done, total_bytes: all }) => meter("info", done / all, `${size(done)} of ${size(all)}`),
     },
   ]);
-}
-
-/** @param {Partition} partition */
-export function messageCount({ log }) {
-  return log ? Number(BigInt(log.end) - BigInt(log.start)) : NaN;
 }
 
 /**

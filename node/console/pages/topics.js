@@ -5,7 +5,7 @@
 import { sparkline } from "../chart.js";
 import { h } from "../dom.js";
 import { plural, rate, sentence, size } from "../format.js";
-import { numeric, Table } from "../table.js";
+import { figures, numeric, Table } from "../table.js";
 import { card, code, empty, heading, healthBadge, link, loaded, notice } from "../widgets.js";
 import { createTopicAction } from "./create-topic.js";
 
@@ -21,8 +21,8 @@ export function topicsPage(context) {
       { title: "Status", cell: (topic) => healthBadge(topic.health), sort: urgency },
       numeric("Partitions", (topic) => topic.partitions),
       numeric("Replication", (topic) => topic.replication),
-      numeric("Messages", (topic) => stored(topic).messages),
-      numeric("Size", (topic) => stored(topic).bytes, size),
+      figures("Messages", (topic) => topic.stored_messages),
+      figures("Size", (topic) => topic.stored_bytes, size),
       numeric("Consumed", (topic) => history.latest(`bytes_out topic ${topic.name}`), rate),
       numeric("Produced", (topic) => history.latest(`bytes_in topic ${topic.name}`), rate),
       { title: "Trend", cell: (topic) => sparkline(history, `bytes_in topic ${topic.name}`) },
@@ -46,19 +46,6 @@ export function topicsPage(context) {
     ];
   }
   return () => [heading("Topics", create.view()), loaded(cluster, view)];
-}
-
-/**
- * Leaders report the size, so without one of them it would look as if data were lost.
- * @param {TopicSummary} topic
- */
-export function stored({ health, stored_messages, stored_bytes }) {
-  return health?.leaderless === 0 ? { messages: stored_messages, bytes: stored_bytes } : { messages: NaN, bytes: NaN };
-}
-
-/** @param {string} name */
-export function threeReplicasHint(name) {
-  return ["A partition needs both. For three, run ", code(`imprint topic set-replication ${name} 3`)];
 }
 
 /** @param {TopicSummary} topic */

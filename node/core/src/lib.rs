@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! tasks     tasks
-//! entry     dispatch  stalls
+//! entry     dispatch  observer  stalls
 //!           calls
 //!           front
 //!           Core
@@ -13,6 +13,7 @@
 //!           backup  mirrors  readers
 //!           queues  transactions
 //!           coordinator  schemas
+//!           views
 //!           fetch  membership  produce  replicated  users
 //! cluster   base  carried
 //!           control  disk_guard  hosted  verifier
@@ -61,6 +62,7 @@ mod hosted;
 mod local;
 pub mod membership;
 pub mod mirrors;
+pub mod observer;
 pub mod operations;
 mod parts;
 mod produce;
@@ -76,6 +78,7 @@ pub mod tasks;
 pub mod transactions;
 mod users;
 mod verifier;
+pub mod views;
 
 pub use admin::{
     hashing::{HashProgress, HashQuery},

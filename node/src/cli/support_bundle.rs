@@ -88,7 +88,7 @@ async fn collect(context: &Context, status: &v1::GetStatusResponse) -> Bundle {
         admin.replication_status(),
         admin.list_moves(),
         admin.list_topics(),
-        health::describe_all(&admin),
+        async { imprint_node_core::views::health::describe_all(&health::Remote(&admin)).await },
     );
     let mut bundle = Bundle::default();
     bundle.add("status.json", Ok(cluster::status_value(status)));

@@ -46,6 +46,11 @@ fn member_id(group: &Group, number: Option<u64>) -> String {
     member.map(|member| member.id.clone()).unwrap_or_default()
 }
 
+/// A native consumer starts at the log's start, or commits where it starts. Kafka's do neither.
+pub(super) fn lacks_position(group: &Group, slot: &Slot) -> bool {
+    slot.committed.is_none() && group.membership().protocol() != Protocol::Native
+}
+
 fn partition(group: &Group, name: &str, partition: u32, slot: &Slot) -> v1::GroupPartition {
     let committed = slot.committed.as_ref();
     let changes_hands = slot.next != slot.owner;
@@ -54,6 +59,7 @@ fn partition(group: &Group, name: &str, partition: u32, slot: &Slot) -> v1::Grou
         partition,
         next_owner: member_id(group, slot.next.filter(|_| changes_hands)),
         next_offset: committed.map(|committed| committed.next_offset),
+        lacks_position: lacks_position(group, slot),
         metadata: committed
             .map(|committed| committed.metadata.clone())
             .unwrap_or_default(),
@@ -192,6 +198,7 @@ impl Coordinator {
         let topic = state.topics.get(&partition.topic);
         let topic = topic.filter(|topic| (partition.partition as usize) < topic.partitions.len());
         let Some(topic) = topic else {
+            partition.lacks_position = false;
             return partition;
         };
         if topic.topic_id != topic_id {
@@ -220,8 +227,13 @@ impl Coordinator {
             } = place;
             partition.start_offset = start;
             partition.end_offset = commit;
-            partition.lag_messages = Some(lag(partition.next_offset, start, commit));
-            partition.lag_ms = Some(age_ms(stamp_us, self.clock.now_micros()));
+            partition.lacks_position &= start < commit;
+            if !partition.lacks_position {
+                partition.lag_messages = Some(lag(partition.next_offset, start, commit));
+                partition.lag_ms = Some(age_ms(stamp_us, self.clock.now_micros()));
+            }
+        } else {
+            partition.lacks_position = false;
         }
         partition
     }
@@ -309,6 +321,9 @@ impl Coordinator {
             described => described?,
         };
         let visible = |topic: &str| access.may(context, Right::Describe, Resource::Topic(topic));
+        if group.partitions.iter().any(|one| !visible(&one.topic)) {
+            group.set_missing(v1::Missing::Hidden);
+        }
         group.partitions.retain(|one| visible(&one.topic));
         for member in &mut group.members {
             member.partitions.retain(|one| visible(&one.topic));

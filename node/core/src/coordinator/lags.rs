@@ -1,7 +1,11 @@
 //! Measures the lag of consumer groups, for the metrics and the console.
 
-use super::{Coordinator, inspect::LagSource, leader::GroupCoordinator};
-use crate::routing::query::QUESTIONS_AT_A_TIME;
+use super::{
+    Coordinator,
+    inspect::{LagSource, lacks_position},
+    leader::GroupCoordinator,
+};
+use crate::{routing::query::QUESTIONS_AT_A_TIME, views};
 use futures_util::{StreamExt, stream};
 use imprint_node_base::{config::keys, request::CallContext};
 use imprint_node_state::consumer_groups::{GroupsState, Lag};
@@ -23,6 +27,7 @@ struct Position {
     topic_id: u64,
     partition: u32,
     next_offset: Option<u64>,
+    lacks_position: bool,
     topic: Arc<str>,
 }
 
@@ -43,13 +48,14 @@ pub(super) async fn measure(service: &Coordinator, index: usize) {
 
 async fn measure_once(service: &Coordinator, coordinator: &GroupCoordinator) {
     let max = service.node.settings.get(keys::GROUPS_MAX_SERIES) as usize;
-    let (positions, omitted) = coordinator.shard.read(|state| positions(state, max));
+    let (positions, omitted, cut) = coordinator.shard.read(|state| positions(state, max));
     let lookups: Vec<_> = positions
         .into_iter()
         .map(|(position, groups)| lags_at(service, position, groups))
         .collect();
     let found = stream::iter(lookups).buffer_unordered(QUESTIONS_AT_A_TIME);
-    let lags: Vec<Lag> = found.concat().await;
+    let mut lags: Vec<Lag> = found.concat().await;
+    lags.extend(cut);
     // Otherwise another node shows them.
     if coordinator.is_warm() {
         *coordinator.shard.lags.lock() = lags.into();
@@ -60,8 +66,13 @@ async fn measure_once(service: &Coordinator, coordinator: &GroupCoordinator) {
     }
 }
 
-/// The groups at each position, for the first `max` partitions of groups, and how many partitions are omitted.
-fn positions(state: &GroupsState, max: usize) -> (BTreeMap<Position, Vec<Arc<str>>>, usize) {
+/// The groups at each position, for the first `max` partitions of groups, how many partitions are omitted, and a stand-in for
+/// the rest of the group within which the limit falls.
+fn positions(
+    state: &GroupsState,
+    max: usize,
+) -> (BTreeMap<Position, Vec<Arc<str>>>, usize, Option<Lag>) {
+    let mut cut = None;
     let (mut positions, mut total) = (BTreeMap::<_, Vec<_>>::new(), 0);
     let groups = state.groups_by_activity().into_iter();
     for (name, group) in groups.filter(|(_, group)| !group.is_share()) {
@@ -71,6 +82,7 @@ fn positions(state: &GroupsState, max: usize) -> (BTreeMap<Position, Vec<Arc<str
                 topic_id: known.topic_id,
                 partition,
                 next_offset: slot.committed.as_ref().map(|one| one.next_offset),
+                lacks_position: lacks_position(group, slot),
                 topic: topic.into(),
             };
             let name = shared_name.get_or_insert_with(|| Arc::<str>::from(name.as_str()));
@@ -79,17 +91,28 @@ fn positions(state: &GroupsState, max: usize) -> (BTreeMap<Position, Vec<Arc<str
                 .or_default()
                 .push(Arc::clone(name));
         }
+        if total < max
+            && let Some((topic, _, partition, _)) = group.slots().nth(max - total)
+        {
+            cut = Some(Lag {
+                group: name.as_str().into(),
+                topic: topic.into(),
+                partition,
+                messages: v1::Figure::unknown(v1::Missing::Cut),
+                age_ms: 0,
+            });
+        }
         total += group.partitions();
     }
-    (positions, total.saturating_sub(max))
+    (positions, total.saturating_sub(max), cut)
 }
 
-/// Empty if the lag is unknown.
 async fn lags_at(service: &Coordinator, position: Position, groups: Vec<Arc<str>>) -> Vec<Lag> {
     let partition = v1::GroupPartition {
         topic: position.topic.to_string(),
         partition: position.partition,
         next_offset: position.next_offset,
+        lacks_position: position.lacks_position,
         ..v1::GroupPartition::default()
     };
     let mut context = CallContext::node(TIMEOUT);
@@ -102,11 +125,9 @@ async fn lags_at(service: &Coordinator, position: Position, groups: Vec<Arc<str>
         &context,
     );
     let found = found.await;
-    let Some((messages, age_ms)) = found.lag_messages.zip(found.lag_ms) else {
-        return Vec::new();
-    };
+    let messages = views::group::lag_in(&found);
     // A consumer may have begun at the end, or keep its offsets elsewhere.
-    let age_ms = found.next_offset.map_or(0, |_| age_ms);
+    let age_ms = found.next_offset.and(found.lag_ms).unwrap_or(0);
     let lag = |group| Lag {
         group,
         topic: Arc::clone(&position.topic),

@@ -3,7 +3,7 @@
 use crate::{
     Core, forwarded,
     operations::{
-        activity::{NodeActivity, Snapshot, TopicActivity},
+        activity::{GroupLag, NodeActivity, Snapshot, TopicActivity},
         survey::REPORT_TIMEOUT,
     },
 };
@@ -12,11 +12,31 @@ use imprint_node_base::{
     request::CallContext,
     support::{btree, fan_out::join_all},
 };
-use imprint_proto::ids::{GroupId, NodeId};
+use imprint_proto::{
+    ids::{GroupId, NodeId},
+    v1::{Figure, Missing},
+};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// The most topics in a snapshot, and the most lags that one node reports.
 const MAX_LISTED: usize = 5000;
+
+fn add<K: Ord>(sums: &mut BTreeMap<K, Figure>, key: K, part: Figure) {
+    sums.entry(key)
+        .and_modify(|sum| *sum = *sum + part)
+        .or_insert(part);
+}
+
+impl NodeActivity {
+    fn take_lags(&mut self) -> BTreeMap<(String, String), Figure> {
+        let known = std::mem::take(&mut self.lags).into_iter();
+        let mut lags = btree::map(known.map(|(key, lag)| (key, Figure::exact(lag))));
+        for (key, missing) in std::mem::take(&mut self.missing_lags) {
+            lags.entry(key).or_default().missing = missing.cast_signed();
+        }
+        lags
+    }
+}
 
 impl Core {
     /// The reply to [`forwarded::activity`].
@@ -38,14 +58,36 @@ impl Core {
             }
             topics.insert(topic.topic_id, activity);
         }
-        let mut lags = BTreeMap::<_, u64>::new();
+        let mut lags = BTreeMap::new();
         for lag in self.parts.shards.lags().iter().flat_map(|lags| lags.iter()) {
             let key = (lag.group.to_string(), lag.topic.to_string());
-            *lags.entry(key).or_default() += lag.messages;
+            add(&mut lags, key, lag.messages);
         }
+        let mut begun = BTreeMap::<_, usize>::new();
         for (group, status) in self.queues.coordinated_queues() {
-            *lags.entry((group, status.topic)).or_default() += status.backlog.unwrap_or(0);
+            let key = (group, status.topic);
+            *begun.entry(key.clone()).or_default() += 1;
+            add(
+                &mut lags,
+                key,
+                Figure::or_unknown(status.backlog, Missing::Unavailable),
+            );
         }
+        let state = self.controller();
+        for (key, count) in begun {
+            if state
+                .topics
+                .get(&key.1)
+                .is_some_and(|topic| count < topic.partitions.len())
+            {
+                add(&mut lags, key, Figure::unknown(Missing::NoPosition));
+            }
+        }
+        if let Some(first_cut) = lags.keys().nth(MAX_LISTED).cloned() {
+            lags.split_off(&first_cut);
+            lags.insert(first_cut, Figure::unknown(Missing::Cut));
+        }
+        let inexact = lags.iter().filter(|(_, lag)| lag.missing != 0);
         NodeActivity {
             bytes_in: metrics.append_bytes.get(),
             bytes_out: metrics.poll_bytes.get(),
@@ -54,7 +96,13 @@ impl Core {
             syncs: metrics.syncs.counts(),
             problems: self.health.problems(),
             topics,
-            lags: lags.into_iter().take(MAX_LISTED).collect(),
+            missing_lags: btree::map(
+                inexact.map(|(key, lag)| (key.clone(), lag.missing.cast_unsigned())),
+            ),
+            lags: btree::map(
+                lags.into_iter()
+                    .filter_map(|(key, lag)| Some((key, lag.value?))),
+            ),
         }
     }
 
@@ -78,16 +126,37 @@ impl Core {
         let mut nodes = btree::map(join_all(asked).await.into_iter().flatten());
         let visible = |resource: Resource<'_>| self.may(context, Right::Describe, resource);
 
-        let mut lags = BTreeMap::new();
-        for node in nodes.values_mut() {
-            lags.append(&mut node.lags);
+        let mut lags = BTreeMap::<String, GroupLag>::new();
+        // During a change of coordinator, two nodes may report a group.
+        for ((group, topic), lag) in
+            btree::map(nodes.values_mut().flat_map(NodeActivity::take_lags))
+        {
+            if visible(Resource::Group(&group)) {
+                let topic = Some(topic).filter(|topic| visible(Resource::Topic(topic)));
+                let messages = topic
+                    .as_ref()
+                    .map_or(Figure::unknown(Missing::Hidden), |_| lag);
+                let sum = lags
+                    .entry(group)
+                    .and_modify(|sum| sum.messages = sum.messages + messages);
+                sum.or_insert(GroupLag {
+                    messages,
+                    topics: Vec::new(),
+                })
+                .topics
+                .extend(topic);
+            }
         }
-        lags.retain(|(group, topic), _| {
-            visible(Resource::Group(group)) && visible(Resource::Topic(topic))
-        });
-        let topics = state.topics.values();
-        let topics = topics.filter(|topic| visible(Resource::Topic(&topic.name)));
-        let topics = topics.take(MAX_LISTED).map(|topic| {
+        let (topics, hidden): (Vec<_>, Vec<_>) = state
+            .topics
+            .values()
+            .partition(|topic| visible(Resource::Topic(&topic.name)));
+        let missing_topics = match hidden.iter().any(|topic| !topic.is_internal()) {
+            true => Missing::Hidden,
+            false if topics.len() > MAX_LISTED => Missing::Cut,
+            false => Missing::Unspecified,
+        };
+        let topics = topics.into_iter().take(MAX_LISTED).map(|topic| {
             let mut sum = TopicActivity::default();
             for part in nodes
                 .values()
@@ -102,6 +171,7 @@ impl Core {
         });
         Snapshot {
             topics: topics.collect(),
+            missing_topics,
             reporting: nodes.keys().copied().collect(),
             nodes: visible(Resource::Cluster).then_some(nodes),
             lags,

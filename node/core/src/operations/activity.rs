@@ -8,24 +8,32 @@ use super::{
 };
 use imprint_node_base::request::CallContext;
 use imprint_node_state::controller::TopicRecord;
-use imprint_proto::{envelope, ids::NodeId};
+use imprint_proto::{
+    envelope,
+    ids::NodeId,
+    v1::{Figure, Missing},
+};
 use std::{collections::BTreeMap, sync::Arc};
 
 envelope! {
     /// One node's reply. Counters start at 0 with its process.
     #[derive(Debug, Clone, PartialEq)]
-    pub struct NodeActivity: version 0, compat 0 {
+    pub struct NodeActivity: version 1, compat 0 {
         bytes_in: u64,
         bytes_out: u64,
         messages_in: u64,
         /// The buckets of `metrics::latency`.
         commits: Vec<u64>,
         syncs: Vec<u64>,
+        /// Only nodes of 0.1.8 read them.
         problems: Vec<String>,
         /// By topic id.
         topics: BTreeMap<u64, TopicActivity>,
         /// The lag in messages, by consumer group and topic, of the groups that it coordinates. A queue's is its backlog.
         lags: BTreeMap<(String, String), u64>,
+        /// The lags that are not exact, with the number of their `Missing`. One that `lags` lacks is unknown.
+        #[since(1)]
+        missing_lags: BTreeMap<(String, String), u32> = BTreeMap::new(),
     }
 }
 
@@ -66,7 +74,17 @@ pub struct Snapshot {
     pub nodes: Option<BTreeMap<NodeId, NodeActivity>>,
     /// Summed over the nodes.
     pub topics: Vec<(Arc<TopicRecord>, TopicActivity)>,
-    pub lags: BTreeMap<(String, String), u64>,
+    /// Why `topics` lacks some, if it does.
+    pub missing_topics: Missing,
+    /// By consumer group or queue. One that is absent has not been sampled.
+    pub lags: BTreeMap<String, GroupLag>,
+}
+
+/// As last sampled.
+pub struct GroupLag {
+    pub messages: Figure,
+    /// Those that the caller may describe.
+    pub topics: Vec<String>,
 }
 
 impl Operations {

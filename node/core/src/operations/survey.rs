@@ -168,14 +168,14 @@ impl Operations {
             is_recovering: self.quiet.lock().lasts(Instant::now()),
             settings: Some((self.node.access.is_required(), self.own_settings())),
         };
-        report.stalls.extend(self.health.possible_losses());
+        report.stalls.extend(self.health.problems());
         report.warnings.extend(self.health.keeping_warnings());
         report.warnings.extend(self.health.capacity_warnings());
         let delays = &self.node.runtime_delays;
         report.warnings.extend(delays.warning(self.node.node_id()));
         report.warnings.extend(self.health.queue_warning());
         report.warnings.extend(self.node.clamped_batches_warning());
-        // Only a partition's leader knows who holds its excess, and health may be asked at any node.
+        // Health may be asked at any node, and `cluster status` shows only the warnings of the others.
         let excess = self.node.duties.excess.lock().clone();
         report.warnings.extend(excess);
         let controller = self.node.replica(crate::CONTROLLER);

@@ -3,11 +3,12 @@
 //! Whoever stops the next node relies on all other replicas, so the cluster is ready only when they have caught up. That is decided
 //! here, from offsets that every server version reports, so it also holds during a rolling upgrade.
 
-use super::health::describe_all;
+use super::health::Remote;
 use crate::cli::context::Context;
 use crate::cli::dial;
 use crate::cli::exit::CliError;
 use imprint_client::{Admin, ClientError, Code, v1};
+use imprint_node_core::views::health::describe_all;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -141,7 +142,7 @@ impl CatchUp {
     /// Checks every partition, internal ones too, and returns the first problem.
     async fn check_all(&mut self, admin: &Admin) -> Result<Option<String>, ClientError> {
         let mut first = None;
-        for (topic, partition) in describe_all(admin).await? {
+        for (topic, partition) in describe_all(&Remote(admin)).await? {
             if let Some(problem) = self.check(&partition) {
                 first.get_or_insert_with(|| {
                     format!("partition {topic}/{}: {problem}", partition.index)

@@ -6,11 +6,8 @@ use crate::cli::exit::CliError;
 use crate::cli::output::{self, table, yes_no};
 use imprint_client::v1;
 use imprint_node_base::support::escape;
+use imprint_node_core::views::health::SURVEY_TIMEOUT;
 use serde_json::{Value, json};
-use std::time::Duration;
-
-/// The node's own view must not wait long for the others.
-pub(super) const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) async fn show_status(context: &Context) -> Result<(), CliError> {
     let admin = context.admin();

@@ -6,7 +6,8 @@ use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, or_dash, table};
 use imprint_client::v1;
-use imprint_node_state::retention::format;
+use imprint_node_base::support::figure;
+use imprint_node_core::views::group::{self as view, known_end, millis, name_of, named, problems};
 use serde_json::{Value, json};
 
 pub(super) async fn run(context: &Context, group: &str) -> Result<(), CliError> {
@@ -52,64 +53,15 @@ fn described(group: &v1::GroupDescription) -> String {
 
 /// Of all partitions together: `none`, `1204 messages, the oldest 3.2m old`.
 fn lag(group: &v1::GroupDescription) -> String {
-    let lags = group.partitions.iter().filter_map(|one| one.lag_messages);
-    let oldest = group.partitions.iter().filter_map(|one| one.lag_ms).max();
-    let known = match (lags.sum::<u64>(), oldest) {
-        (0, _) => "none".to_owned(),
-        (messages, None | Some(0)) => format!("{messages} messages"),
-        (messages, Some(oldest)) => {
+    let lag = view::lag(group);
+    match (lag.if_exact(), view::oldest_unread_ms(group).value()) {
+        (Some(0), _) => "none".to_owned(),
+        (Some(messages), 0) => format!("{messages} messages"),
+        (Some(messages), oldest) => {
             format!("{messages} messages, the oldest {} old", millis(oldest))
         }
-    };
-    let is_unknown = |one: &&v1::GroupPartition| one.lag_messages.is_none();
-    match group.partitions.iter().filter(is_unknown).count() {
-        0 => known,
-        unknown => format!("{known} known, {unknown} partition(s) unavailable"),
+        (None, _) => lag.to_string(),
     }
-}
-
-fn problems(group: &v1::GroupDescription) -> Vec<String> {
-    let mut problems = Vec::new();
-    if group.members.is_empty() {
-        problems.push("the consumer group has no members".to_owned());
-        return problems;
-    }
-    let name_all = |of: &dyn Fn(&&v1::GroupPartition) -> bool| {
-        let chosen = group.partitions.iter().filter(|one| of(one));
-        named(chosen.map(|one| (&*one.topic, one.partition)))
-    };
-    let unread = name_all(&|one| one.owner.is_empty() && one.next_owner.is_empty());
-    if !unread.is_empty() {
-        problems.push(format!("unassigned: {unread}"));
-    }
-    let moving = name_all(&|one| !one.next_owner.is_empty());
-    if !moving.is_empty() {
-        problems.push(format!(
-            "rebalancing, waiting for the owner to release: {moving}"
-        ));
-    }
-    for member in &group.members {
-        if let Some(heard) = member.last_heartbeat_ms
-            && heard > u64::from(member.session_timeout_ms) / 2
-        {
-            let (name, heard) = (name_of(member), millis(heard));
-            problems.push(format!("{name} sent its last heartbeat {heard} ago"));
-        }
-    }
-    problems
-}
-
-/// Partitions in as few words as they take: `orders/0-3,7 returns/0`. They come in order.
-fn named<'a>(partitions: impl Iterator<Item = (&'a str, u32)>) -> String {
-    let partitions = Vec::from_iter(partitions);
-    let topics = partitions.chunk_by(|a, b| a.0 == b.0).map(|topic| {
-        let runs = topic.chunk_by(|a, b| a.1 + 1 == b.1).map(|run| match run {
-            [(_, first), .., (_, last)] => format!("{first}-{last}"),
-            _ => run[0].1.to_string(),
-        });
-        format!("{}/{}", topic[0].0, output::joined(runs, ","))
-    });
-    output::joined(topics, " ")
 }
 
 fn member_table(group: &v1::GroupDescription) -> String {
@@ -139,11 +91,6 @@ fn partition_table(group: &v1::GroupDescription) -> String {
     }
 }
 
-/// Where the log ends, if its leader could say so.
-fn known_end(one: &v1::GroupPartition) -> Option<u64> {
-    one.lag_messages.map(|_| one.end_offset)
-}
-
 fn owner(group: &v1::GroupDescription, one: &v1::GroupPartition) -> String {
     let name = |id: &str| {
         let member = group.members.iter().find(|member| member.member_id == id);
@@ -155,17 +102,6 @@ fn owner(group: &v1::GroupDescription, one: &v1::GroupPartition) -> String {
         ("", next) => format!("assigning to {}", name(next)),
         (owner, next) => format!("{}, then {}", name(owner), name(next)),
     }
-}
-
-/// The static name, what the member calls itself, or its id.
-pub(super) fn name_of(member: &v1::GroupMember) -> String {
-    let names = [&member.static_name, &member.client, &member.member_id];
-    let given = names.into_iter().find(|name| !name.is_empty());
-    given.cloned().unwrap_or_default()
-}
-
-pub(super) fn millis(millis: u64) -> String {
-    format::duration(millis.saturating_mul(1000))
 }
 
 fn value(group: &v1::GroupDescription) -> Value {
@@ -202,6 +138,7 @@ fn value(group: &v1::GroupDescription) -> Value {
         "coordinator_node": group.coordinator_node,
         "kafka_state": (!group.kafka_state.is_empty()).then_some(&group.kafka_state),
         "kafka_protocol": (!group.kafka_protocol.is_empty()).then_some(&group.kafka_protocol),
+        "lag": figure::to_json(view::lag(group)),
         "problems": problems(group),
         "members": members.collect::<Value>(),
         "partitions": partitions.collect::<Value>(),

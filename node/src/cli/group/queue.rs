@@ -1,6 +1,5 @@
 //! `imprint group describe`, `configure` and `retry` for a work queue.
 
-use super::describe::{millis, name_of};
 use crate::cli::args::{Isolation, PartitionArgs};
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
@@ -9,7 +8,11 @@ use crate::cli::time::{StartAt, TimeSpec};
 use crate::cli::{topic::warn, units};
 use clap::{Args, ValueEnum};
 use imprint_client::v1::{self, queue_settings::Start};
-use imprint_node_base::support::{escape, suggest::suggest, units::format_duration};
+use imprint_node_base::support::{escape, figure, suggest::suggest, units::format_duration};
+use imprint_node_core::views::{
+    group::{millis, name_of},
+    queue::{Totals, next_due_ms, problems},
+};
 use imprint_node_state::controller::configs::{
     DELIVERY_LIMIT, Definition, LOCK_DURATION, MAX_DELAY_MS, MAX_IN_FLIGHT, Values, items,
 };
@@ -242,38 +245,6 @@ fn lines(facts: Vec<Fact>) -> String {
     facts.iter().map(line).collect()
 }
 
-fn total(queue: &v1::QueueDescription, of: impl Fn(&v1::QueuePartition) -> u64) -> u64 {
-    queue.partitions.iter().map(of).sum()
-}
-
-fn backlog(queue: &v1::QueueDescription) -> u64 {
-    total(queue, v1::QueuePartition::backlog)
-}
-
-fn next_due_ms(queue: &v1::QueueDescription) -> Option<u64> {
-    queue
-        .partitions
-        .iter()
-        .filter_map(|one| one.next_due_ms)
-        .min()
-}
-
-fn waiting(queue: &v1::QueueDescription) -> u64 {
-    total(queue, |one| one.waiting)
-}
-
-fn delayed(queue: &v1::QueueDescription) -> u64 {
-    total(queue, v1::QueuePartition::delayed)
-}
-
-fn blocked(queue: &v1::QueueDescription) -> u64 {
-    total(queue, |one| one.blocked)
-}
-
-fn kept(queue: &v1::QueueDescription) -> u64 {
-    total(queue, |one| one.kept)
-}
-
 fn state_of(blocker: &v1::QueueBlocker) -> &'static str {
     match blocker.state() {
         v1::QueueBlockerState::Unspecified => "unknown",
@@ -305,25 +276,23 @@ fn blockers_table(queue: &v1::QueueDescription) -> Option<String> {
 }
 
 fn described(queue: &v1::QueueDescription) -> String {
+    let totals = Totals::of(queue);
     let mut facts = vec![
         ("queue", queue.group.clone()),
         ("coordinator", format!("node {}", queue.coordinator_node)),
         ("workers", queue.members.len().to_string()),
-        ("backlog", backlog(queue).to_string()),
-        ("in flight", total(queue, |one| one.in_flight).to_string()),
-        (
-            "redeliveries",
-            total(queue, |one| one.redeliveries).to_string(),
-        ),
+        ("backlog", totals.backlog.to_string()),
+        ("in flight", totals.in_flight.to_string()),
+        ("redeliveries", totals.redeliveries.to_string()),
     ];
     if queue.partitions.iter().any(|one| one.ordered) {
-        facts.push(("blocked", blocked(queue).to_string()));
+        facts.push(("blocked", totals.blocked.to_string()));
     }
-    facts.extend((kept(queue) > 0).then(|| ("kept", kept(queue).to_string())));
+    facts.extend((totals.kept.value() > 0).then(|| ("kept", totals.kept.to_string())));
     if let Some(due_ms) = next_due_ms(queue) {
         facts.extend([
-            ("waiting", waiting(queue).to_string()),
-            ("delayed", delayed(queue).to_string()),
+            ("waiting", totals.waiting.to_string()),
+            ("delayed", totals.delayed.to_string()),
             ("next due", format!("in {}", millis(due_ms))),
         ]);
     }
@@ -364,58 +333,6 @@ fn described(queue: &v1::QueueDescription) -> String {
     }
     text.extend(blockers_table(queue).map(|table| format!("\n{table}")));
     text
-}
-
-fn problems(queue: &v1::QueueDescription) -> Vec<String> {
-    let mut problems = Vec::new();
-    let not_due = waiting(queue) + delayed(queue) + blocked(queue);
-    if queue.members.is_empty() && backlog(queue) > not_due {
-        problems.push("the queue has a backlog and no workers".to_owned());
-    }
-    for one in &queue.partitions {
-        let name = format!("{}/{}", one.topic, one.partition);
-        if one.start_offset.is_some() && one.end_offset.is_none() {
-            problems.push(format!("{name} is unavailable, so its backlog is unknown"));
-        }
-        problems.extend(
-            one.warnings
-                .iter()
-                .map(|warning| format!("{name}: {warning}")),
-        );
-        if one.trimmed > 0 {
-            let count = one.trimmed;
-            problems.push(format!(
-                "{count} unfinished message(s) of {name} were removed by retention or a trim"
-            ));
-        }
-        if let Some(first) = one.first_kept_offset.filter(|_| one.kept > 0) {
-            let (count, retry) = (
-                one.kept,
-                suggest("group retry").arg(&queue.group).to_string(),
-            );
-            let behind = if one.ordered {
-                ", or behind such a message with their key"
-            } else {
-                ""
-            };
-            problems.push(format!(
-                "{count} message(s) of {name}, from offset {first}, are kept after too many failed deliveries{behind}; `{retry}` delivers them again"
-            ));
-        }
-        if one.dropped > 0 {
-            let count = one.dropped;
-            problems.push(format!(
-                "{count} message(s) of {name} were dropped at the delivery limit, or removed from the topic while they were kept"
-            ));
-        }
-        if !one.dead_letter_error.is_empty() {
-            let (count, why) = (one.dead_letters_pending, &one.dead_letter_error);
-            problems.push(format!(
-                "{count} dead letter(s) of {name} cannot be written: {why}"
-            ));
-        }
-    }
-    problems
 }
 
 fn settings_facts(settings: &v1::QueueSettings) -> Vec<Fact> {
@@ -497,6 +414,7 @@ fn settings_value(settings: &v1::QueueSettings) -> Value {
 }
 
 fn value(queue: &v1::QueueDescription) -> Value {
+    let totals = Totals::of(queue);
     let members = queue.members.iter().map(|member| {
         json!({
             "member_id": member.member_id,
@@ -537,13 +455,14 @@ fn value(queue: &v1::QueueDescription) -> Value {
         "group": queue.group,
         "queue": true,
         "coordinator_node": queue.coordinator_node,
-        "backlog": backlog(queue),
-        "in_flight": total(queue, |one| one.in_flight),
-        "redeliveries": total(queue, |one| one.redeliveries),
-        "waiting": waiting(queue),
-        "delayed": delayed(queue),
-        "blocked": blocked(queue),
-        "kept": kept(queue),
+        "backlog": totals.backlog.if_exact(),
+    "backlog_figure": figure::to_json(totals.backlog),
+        "in_flight": totals.in_flight.if_exact(),
+        "redeliveries": totals.redeliveries.if_exact(),
+        "waiting": totals.waiting.if_exact(),
+        "delayed": totals.delayed.if_exact(),
+        "blocked": totals.blocked.if_exact(),
+        "kept": totals.kept.if_exact(),
         "next_due_ms": next_due_ms(queue),
         "settings": queue.settings.as_ref().map(settings_value),
         "problems": problems(queue),

@@ -16,6 +16,7 @@ use crate::{
     version::CONSUMER_GROUPS,
 };
 use bytes::Bytes;
+use imprint_proto::v1::Figure;
 use imprint_proto::{
     envelope::{self, EnvelopeError},
     ids::GroupId,
@@ -36,7 +37,7 @@ pub struct Lag {
     pub group: Arc<str>,
     pub topic: Arc<str>,
     pub partition: u32,
-    pub messages: u64,
+    pub messages: Figure,
     /// Age of the oldest message that wasn't read.
     pub age_ms: u64,
 }

@@ -42,7 +42,7 @@ async fn every_console_route_follows_its_rule() {
             Some("verify" | "update-topic" | "delete-topic") => &[(Admin, Topic)],
             Some("group") => &[(Describe, Group)],
             Some("messages" | "message" | "search" | "search-range") => &[(Read, Topic)],
-            Some("node" | "mirrors" | "cluster-config") => &[(Describe, Cluster)],
+            Some("node" | "health" | "mirrors" | "cluster-config") => &[(Describe, Cluster)],
             Some("transaction") => &[(Describe, TransactionalId)],
             Some("create-topic") => &[(Create, Topic)],
             Some("produce") => &[(Write, Topic)],

@@ -15,7 +15,7 @@ async fn the_lag_is_shown_by_the_coordinator_alone() {
         let messages = |node| {
             page(node)
                 .flat_map(|lags| lags.to_vec())
-                .map(|lag| lag.messages)
+                .map(|lag| lag.messages.value())
         };
         (1..=3)
             .map(|node| messages(node).sum())
@@ -52,7 +52,7 @@ async fn the_lag_metric_equals_describe_where_no_offset_is_committed() {
     let shards = (1..=3).flat_map(|node| cluster.core(node).parts.shards.lags());
     let mut exported: Vec<_> = shards
         .flat_map(|lags| lags.to_vec())
-        .map(|lag| (lag.partition, Some(lag.messages)))
+        .map(|lag| (lag.partition, lag.messages.if_exact()))
         .collect();
     exported.sort_unstable();
     assert_eq!(exported, [(0, Some(6)), (1, Some(10)), (2, Some(10))]);
@@ -72,5 +72,5 @@ async fn the_lag_metric_equals_describe_where_no_offset_is_committed() {
     tokio::time::sleep(Duration::from_secs(30)).await;
     let shards = (1..=3).flat_map(|node| cluster.core(node).parts.shards.lags());
     let lags = shards.flat_map(|lags| lags.to_vec());
-    assert_eq!(lags.map(|lag| lag.messages).sum::<u64>(), 26);
+    assert_eq!(lags.map(|lag| lag.messages.value()).sum::<u64>(), 26);
 }

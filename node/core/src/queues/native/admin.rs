@@ -29,21 +29,48 @@ impl Queues {
             partition: one.partition,
             ..Default::default()
         });
+        let (access, state) = (&self.node.access, self.node.controller());
+        let is_visible = |topic: &str| access.may(context, Right::Describe, Resource::Topic(topic));
+        let as_node = &CallContext::node(context.left());
         let mut read = self
-            .describe_queues(&name, QueueDetail::Outlook, context)
+            .describe_queues(&name, QueueDetail::Outlook, as_node)
             .await?;
+        let hides = group.missing != 0 || read.iter().any(|one| !is_visible(&one.topic));
+        read.retain(|one| is_visible(&one.topic));
         let warning = self.unconfigured_order(&name, read.iter());
         if let Some(first) = read.iter_mut().find(|one| one.is_ordered) {
             first.warnings.extend(warning);
         }
+        // No worker has asked for these, in the topics that the queue reads or names.
+        let named = self.node.share_configs(&name).topics;
+        let topics = btree::set(named.iter().chain(read.iter().map(|one| &one.topic)));
+        let topics = topics
+            .into_iter()
+            .filter(|name| is_visible(name))
+            .filter_map(|name| state.topics.get(name));
+        let unopened = Vec::from_iter(topics.flat_map(|topic| {
+            (0..topic.partitions.len() as u32).map(|partition| v1::QueuePartition {
+                topic: topic.name.clone(),
+                partition,
+                ..Default::default()
+            })
+        }));
         let mut partitions = BTreeMap::new();
-        for one in unread.chain(read.into_iter().map(partition)) {
+        for one in unread
+            .chain(unopened)
+            .chain(read.into_iter().map(partition))
+        {
             partitions.insert((one.topic.clone(), one.partition), one);
         }
-        let access = &self.node.access;
+        let missing = match hides {
+            true => v1::Missing::Hidden,
+            false if partitions.is_empty() => v1::Missing::NoPosition,
+            false => v1::Missing::Unspecified,
+        };
         let shows_settings = access.may(context, Right::DescribeConfigs, Resource::Group(&name));
         Ok(v1::QueueDescription {
             coordinator_node: group.coordinator_node,
+            missing: missing.into(),
             members: group.members,
             partitions: partitions.into_values().collect(),
             settings: shows_settings.then(|| self.queue_settings(&name)),

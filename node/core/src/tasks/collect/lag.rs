@@ -10,12 +10,16 @@ use std::fmt;
 /// As of the coordinators' last look.
 pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result {
     let logs = core.parts.shards.lags();
-    let lags = || logs.iter().flat_map(|lags| lags.iter());
-    let help = "Consumer group lag in messages; counted from the log start offset where no offset is committed";
-    let messages = lags().map(|lag| (labels(lag), number(lag.messages)));
+    // An unknown lag has no series.
+    let lags = || {
+        let all = logs.iter().flat_map(|lags| lags.iter());
+        all.filter_map(|lag| Some((lag, lag.messages.if_exact()?)))
+    };
+    let help = "Consumer group lag in messages; where no offset is committed, counted from the log start offset, or absent for a Kafka group";
+    let messages = lags().map(|(lag, messages)| (labels(lag), number(messages)));
     gauges(encoder, "group_lag_messages", help, messages)?;
     let help = "Age of the oldest message that a consumer group has not read; 0 if there is none, or no offset is committed";
-    let seconds = lags().map(|lag| (labels(lag), lag.age_ms as f64 / 1000.0));
+    let seconds = lags().map(|(lag, _)| (labels(lag), lag.age_ms as f64 / 1000.0));
     gauges(encoder, "group_lag_seconds", help, seconds)?;
     let help = "Abandoned consumer groups that this node deleted to make room for others";
     let evicted = ConstCounter::new(core.parts.shards.evicted());

@@ -1,19 +1,26 @@
 //! The state and the counters of the cluster. The browser derives rates from consecutive responses.
 
+use super::within;
 use crate::{
     access::{Resource, Right},
-    controller::{ControllerState, PartitionRecord},
+    controller::{ControllerState, TopicRecord},
     failure::Failure,
     listener::kafka::registered_name,
     metrics::latency,
     request::CallContext,
+    support::figure,
 };
 use imprint_node_core::{
     Core,
     mirrors::link_view,
-    operations::activity::{Leaders, NodeActivity},
+    observer::Observer,
+    operations::activity::{Leaders, NodeActivity, TopicActivity},
+    views::{self, health},
 };
-use imprint_proto::{ids::NodeId, v1};
+use imprint_proto::{
+    ids::NodeId,
+    v1::{self, Figure, Missing},
+};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -22,6 +29,31 @@ pub(super) async fn describe(core: &Core, context: &CallContext) -> Value {
     let (snapshot, leaders) =
         tokio::join!(core.snapshot(context), core.operations.leaders(context));
     let (state, status) = (core.controller(), core.status_for(context));
+    // Leaders report the sizes.
+    let stored = |topic: &TopicRecord, sum: u64| {
+        let mut led = topic
+            .partitions
+            .iter()
+            .map(|one| leaders.of(one.partition_id));
+        match led.all(|led| led.is_some_and(|led| snapshot.reporting.contains(&NodeId(led.leader))))
+        {
+            true => Figure::exact(sum),
+            false if sum == 0 => Figure::unknown(Missing::Unavailable),
+            false => Figure::at_least(sum, Missing::Unavailable),
+        }
+    };
+    let total = |of: fn(&TopicActivity) -> u64| {
+        let own = snapshot
+            .topics
+            .iter()
+            .filter(|(topic, _)| !topic.is_internal());
+        let unlisted = views::group::unlisted(snapshot.missing_topics).into_iter();
+        figure::to_json(
+            unlisted
+                .chain(own.map(|(topic, sum)| stored(topic, of(sum))))
+                .sum(),
+        )
+    };
     let topics = snapshot.topics.iter().map(|(topic, activity)| {
         json!({
             "name": topic.name,
@@ -29,16 +61,16 @@ pub(super) async fn describe(core: &Core, context: &CallContext) -> Value {
             "may_write": core.may(context, Right::Write, Resource::Topic(&topic.name)),
             "partitions": topic.partitions.len(),
             "replication": topic.replication,
-            "health": health(&mut topic.partitions.iter(), &leaders),
+            "health": unwell(topic, &leaders),
             "bytes_in": activity.bytes_in,
             "bytes_out": activity.bytes_out,
-            "stored_bytes": activity.stored_bytes,
-            "stored_messages": activity.stored_messages,
+            "stored_bytes": figure::to_json(stored(topic, activity.stored_bytes)),
+            "stored_messages": figure::to_json(stored(topic, activity.stored_messages)),
         })
     });
     let lags = snapshot.lags.iter();
     let lags =
-        lags.map(|((group, topic), lag)| json!({ "group": group, "topic": topic, "lag": lag }));
+        lags.map(|(group, lag)| json!({ "group": group, "topics": lag.topics, "lag": figure::to_json(lag.messages) }));
     let details = snapshot.nodes.as_ref().map(|activities| {
         let members = state.member_addresses().into_keys().map(NodeId);
         let joining = members.filter(|id| !state.nodes.contains_key(id));
@@ -48,7 +80,7 @@ pub(super) async fn describe(core: &Core, context: &CallContext) -> Value {
             "controller": status.controller_leader.to_string(),
             "nodes": Value::from_iter(nodes.map(|one| node(one, &state, &leaders, activities))),
             "joining": Value::from_iter(joining.map(|id| id.to_string())),
-            "health": health(&mut state.partitions().map(|(_, partition)| partition), &leaders),
+            "messages": total(|it| it.stored_messages), "bytes": total(|it| it.stored_bytes),
             "moves": state.sections.moves.active.len(),
             "latency_bounds": Value::from_iter(latency::bounds()),
         })
@@ -65,13 +97,25 @@ pub(super) async fn describe(core: &Core, context: &CallContext) -> Value {
     })
 }
 
+/// As `imprint cluster health`.
+pub(super) async fn health(core: &Core, context: &CallContext) -> Result<Value, Failure> {
+    let limit = super::TIMEOUT * 3 / 4;
+    let report = health::check(
+        &Observer(core, &within(3 * limit, context)),
+        &core.status_for(context),
+        limit,
+    )
+    .await?;
+    Ok(json!({ "problems": report.problems, "warnings": report.warnings }))
+}
+
 /// Null if it is unknown.
-fn health(partitions: &mut dyn Iterator<Item = &PartitionRecord>, leaders: &Leaders) -> Value {
+fn unwell(topic: &TopicRecord, leaders: &Leaders) -> Value {
     if !leaders.is_complete() {
         return Value::Null;
     }
     let (mut leaderless, mut under_replicated) = (0u64, 0u64);
-    for partition in partitions {
+    for partition in &topic.partitions {
         match leaders.of(partition.partition_id) {
             Some(led) => under_replicated += u64::from(led.is_under_replicated()),
             None => leaderless += 1,
@@ -88,9 +132,9 @@ fn node(
 ) -> Value {
     let id = NodeId(status.node_id);
     let disk = status.disk.as_ref().filter(|disk| disk.total_bytes > 0);
-    let disk = disk.map(|disk| {
-        json!({ "state": disk.state, "free": disk.free_bytes, "total": disk.total_bytes, "slow": disk.slow, "cause": disk.cause })
-    });
+    let disk = disk.map(
+        |disk| json!({ "state": disk.state, "free": disk.free_bytes, "total": disk.total_bytes }),
+    );
     let activity = activities.get(&id).map(|activity| {
         json!({
             "bytes_in": activity.bytes_in,
@@ -98,7 +142,7 @@ fn node(
             "messages_in": activity.messages_in,
             "commits": activity.commits,
             "syncs": activity.syncs,
-            "problems": activity.problems,
+
         })
     });
     json!({

@@ -1,8 +1,11 @@
 //! Consumer groups and queues. The metadata of committed offsets is left out, since it is application data.
 
 use super::{After, Named};
-use crate::{failure::Failure, request::CallContext};
-use imprint_node_core::Core;
+use crate::{failure::Failure, request::CallContext, support::figure::to_json};
+use imprint_node_core::{
+    Core,
+    views::{group as group_view, queue as queue_view},
+};
 use imprint_proto::v1;
 use serde_json::{Value, json};
 
@@ -39,19 +42,22 @@ pub(super) async fn describe(
             "owner": one.owner,
             "rebalancing": !one.next_owner.is_empty(),
             "committed": one.next_offset.map(|offset| offset.to_string()),
-            "end": one.lag_messages.map(|_| one.end_offset.to_string()),
-            "lag": one.lag_messages,
+            "end": group_view::known_end(one).map(|offset| offset.to_string()),
+            "lag": to_json(group_view::lag_in(one)),
             "lag_ms": one.lag_ms,
         })
     });
     Ok(json!({
         "queue": false,
-        "generation": group.generation,
+        "lag": to_json(group_view::lag(&group)),
+    "oldest_ms": to_json(group_view::oldest_unread_ms(&group)),
+    "problems": group_view::problems(&group),
+    "generation": group.generation,
         "coordinator": group.coordinator_node.to_string(),
         "may_reset": super::actions::may_reset(core, &group.group, context),
         "may_delete": super::actions::may_delete_group(core, &group.group, context),
         "kafka_state": group.kafka_state,
-        "members": members(&group.members),
+        "members": members(&group.members, &group.partitions),
         "partitions": Value::from_iter(partitions),
     }))
 }
@@ -82,18 +88,18 @@ async fn describe_queue(
             "accepted": one.accepted,
             "rejected": one.rejected,
             "exhausted": one.exhausted,
-            "dropped": one.dropped,
+
             "kept": one.kept,
             "first_kept": one.first_kept_offset.map(|offset| offset.to_string()),
             "waiting": one.waiting,
             "delayed": one.delayed,
-            "next_due_ms": one.next_due_ms,
-            "trimmed": one.trimmed,
+
+
             "ordered": one.ordered,
-            "blocked": one.blocked,
+
             "blockers": Value::from_iter(blockers),
-            "warnings": one.warnings,
-            "dead_letter_error": one.dead_letter_error,
+
+
         })
     });
     let settings = queue.settings.as_ref().map(|settings| {
@@ -108,22 +114,32 @@ async fn describe_queue(
             "ordered": settings.order() == v1::QueueOrder::Key,
         })
     });
-    Ok(json!({
-        "queue": true,
+    let totals = queue_view::Totals::of(&queue);
+    Ok(json!({ "queue": true,
+    "backlog": to_json(totals.backlog),
+    "in_flight": to_json(totals.in_flight),
+    "redeliveries": to_json(totals.redeliveries),
+    "blocked": to_json(totals.blocked),
+    "kept": to_json(totals.kept),
+    "not_due": to_json(totals.waiting + totals.delayed),
+    "next_due_ms": queue_view::next_due_ms(&queue),
+    "problems": queue_view::problems(&queue),
         "may_reset": super::actions::may_reset(core, &queue.group, context),
         "may_delete": super::actions::may_delete_group(core, &queue.group, context),
         "coordinator": queue.coordinator_node.to_string(),
-        "members": members(&queue.members),
+        "members": members(&queue.members, &[]),
         "partitions": Value::from_iter(partitions),
         "settings": settings,
     }))
 }
 
-fn members(members: &[v1::GroupMember]) -> Value {
+fn members(members: &[v1::GroupMember], partitions: &[v1::GroupPartition]) -> Value {
     Value::from_iter(members.iter().map(|one| {
+        let owned = partitions.iter().filter(|it| it.owner == one.member_id);
         json!({
             "id": one.member_id,
-            "static_name": one.static_name,
+            "lag": to_json(owned.map(group_view::lag_in).sum()),
+        "static_name": one.static_name,
             "client": one.client,
             "host": one.host,
             "last_heartbeat_ms": one.last_heartbeat_ms,

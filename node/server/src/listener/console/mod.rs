@@ -59,6 +59,7 @@ const MAX_BODY_BYTES: usize = 1 << 20;
 enum Endpoint {
     Session,
     Cluster,
+    Health,
     Topic,
     /// Holds the permit for the one verification that may run.
     Verify(Arc<Semaphore>),
@@ -93,6 +94,7 @@ pub(super) fn routes() -> Vec<(&'static str, MethodRouter<Arc<Core>>)> {
     let endpoints = [
         ("/console/api/session", Endpoint::Session),
         ("/console/api/cluster", Endpoint::Cluster),
+        ("/console/api/health", Endpoint::Health),
         ("/console/api/topic", Endpoint::Topic),
         (
             "/console/api/verify",
@@ -187,6 +189,7 @@ async fn call(core: &Arc<Core>, endpoint: Endpoint, request: Request) -> Result<
     let handler = match endpoint {
         Endpoint::Session => return Ok(session(core, context)),
         Endpoint::Cluster => cluster::describe(core, context).map(Ok).boxed(),
+        Endpoint::Health => cluster::health(core, context).boxed(),
         Endpoint::Topic => topic::describe(core, parse(query)?, context).boxed(),
         Endpoint::Verify(turn) => topic::verify(core, turn, parse(query)?, context).boxed(),
         Endpoint::Groups => groups::list(core, parse(query)?, context).boxed(),

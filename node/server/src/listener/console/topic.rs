@@ -3,13 +3,16 @@
 use super::{Named, invalid, within};
 use crate::{
     access::{Resource, Right},
-    controller::settings::{self, MAX_BATCH_BYTES, ROWS},
+    controller::{
+        redundancy,
+        settings::{self, MAX_BATCH_BYTES, ROWS},
+    },
     failure::{Failure, Reason},
     request::CallContext,
-    support::btree,
+    support::{btree, figure},
 };
 use imprint_node_core::{Core, operations::activity::Leaders};
-use imprint_proto::v1;
+use imprint_proto::v1::{self, Figure, Missing};
 use serde_json::{Value, json};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::Semaphore;
@@ -49,16 +52,29 @@ pub(super) async fn describe(
             "total_bytes": one.total_bytes,
         })
     });
-    Ok(json!({
+    let total = |of: &dyn Fn(&v1::PartitionDescription) -> Option<u64>| {
+        figure::to_json(
+            partitions
+                .iter()
+                .map(|one| Figure::or_unknown(of(one), Missing::Unavailable))
+                .sum(),
+        )
+    };
+    Ok(
+        json!({ "messages": total(&|one| Some(newest(one)?.commit_offset.saturating_sub(newest(one)?.start_offset))),
+        "bytes": total(&|one| Some(newest(one)?.bytes)),
+        "remote_bytes": total(&|one| (one.leader_node != 0).then_some(one.remote_bytes)),
+        "warning": redundancy::warning(&name, topic.replication).filter(|_| !name.starts_with('@')),
         "replication": topic.replication,
-        "settings": topic.settings,
-        "effective": core.may(context, Right::DescribeConfigs, Resource::Topic(&name)).then(|| effective(core, &topic)),
-        "may_configure": core.may(context, Right::AlterConfigs, Resource::Topic(&name)),
-        "may_delete": core.may(context, Right::Delete, Resource::WholeTopic(&name)),
-        "may_verify": core.may(context, Right::Alter, Resource::Topic(&name)),
-        "partitions": Value::from_iter(partitions.iter().map(|one| partition(one, &leaders))),
-        "moves": Value::from_iter(moves),
-    }))
+            "settings": topic.settings,
+            "effective": core.may(context, Right::DescribeConfigs, Resource::Topic(&name)).then(|| effective(core, &topic)),
+            "may_configure": core.may(context, Right::AlterConfigs, Resource::Topic(&name)),
+            "may_delete": core.may(context, Right::Delete, Resource::WholeTopic(&name)),
+            "may_verify": core.may(context, Right::Alter, Resource::Topic(&name)),
+            "partitions": Value::from_iter(partitions.iter().map(|one| partition(one, &leaders))),
+            "moves": Value::from_iter(moves),
+        }),
+    )
 }
 
 /// Every setting with the value in force, then the Kafka configs that are only stored.
@@ -98,6 +114,11 @@ async fn moves(core: &Core, context: &CallContext) -> Vec<v1::ReplicaMove> {
     listed.await.unwrap_or_default().moves
 }
 
+fn newest(partition: &v1::PartitionDescription) -> Option<&v1::ReplicaDescription> {
+    let reachable = partition.replicas.iter().filter(|one| one.reachable);
+    reachable.max_by_key(|one| one.commit_offset)
+}
+
 fn partition(partition: &v1::PartitionDescription, leaders: &Leaders) -> Value {
     let led = leaders.of(partition.partition_id);
     // Replicas still name a leader that is down or has lost its quorum.
@@ -105,8 +126,7 @@ fn partition(partition: &v1::PartitionDescription, leaders: &Leaders) -> Value {
         true => led.map(|led| led.leader),
         false => Some(partition.leader_node).filter(|node| *node != 0),
     };
-    let reachable = partition.replicas.iter().filter(|one| one.reachable);
-    let newest = reachable.max_by_key(|one| one.commit_offset);
+    let newest = newest(partition);
     let end = newest.map_or(0, |one| one.commit_offset);
     let replicas = partition.replicas.iter().map(|one| {
         let lag = end.saturating_sub(one.end_offset);

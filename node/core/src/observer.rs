@@ -1,0 +1,46 @@
+//! Makes the calls of a health check inside a node.
+
+use crate::{Core, views::health::Cluster};
+use imprint_node_base::{failure::Failure, request::CallContext};
+use imprint_proto::{paging::fold_pages, v1};
+use tonic::Code;
+
+/// This node, for this caller.
+pub struct Observer<'a>(pub &'a Core, pub &'a CallContext);
+
+impl Cluster for Observer<'_> {
+    type Error = Failure;
+
+    fn code(error: &Failure) -> Code {
+        error.code()
+    }
+
+    async fn replication_status(&self) -> Result<v1::ReplicationStatus, Failure> {
+        let request = v1::GetReplicationStatusRequest { check_keys: true };
+        self.0.call(request, self.1).await
+    }
+
+    async fn topics(&self) -> Result<Vec<String>, Failure> {
+        fold_pages(
+            Vec::new(),
+            |mut names: Vec<String>, page_token| async move {
+                let request = v1::ListTopicsRequest {
+                    page_token,
+                    ..Default::default()
+                };
+                let page = self.0.call(request, self.1).await?;
+                names.extend(page.topics.into_iter().map(|topic| topic.name));
+                Ok((names, page.next_page_token))
+            },
+        )
+        .await
+    }
+
+    async fn partitions(&self, topic: &str) -> Result<Vec<v1::PartitionDescription>, Failure> {
+        let request = v1::DescribePartitionsRequest {
+            topic: topic.to_owned(),
+            sample_compression: false,
+        };
+        Ok(self.0.call(request, self.1).await?.partitions)
+    }
+}

@@ -1,6 +1,7 @@
 //! Server addresses as users write them, normalized to `host:port`.
 
 use imprint_proto::address::HostPort;
+use std::net::Ipv6Addr;
 use std::sync::Arc;
 use thiserror::Error;
 
@@ -80,7 +81,14 @@ fn parse(given: &str, schemes: &[&str]) -> Option<Arc<str>> {
         true => authority.parse::<HostPort>(),
         false => format!("{authority}:{DEFAULT_PORT}").parse(),
     };
-    Some(address.ok().filter(|it| it.port != 0)?.to_string().into())
+    let is_ipv6 = |host: &str| {
+        host.split('%')
+            .next()
+            .is_some_and(|ip| ip.parse::<Ipv6Addr>().is_ok())
+    };
+    let is_valid =
+        |it: &HostPort| it.port != 0 && (!authority.starts_with('[') || is_ipv6(&it.host));
+    Some(address.ok().filter(is_valid)?.to_string().into())
 }
 
 #[cfg(test)]
@@ -114,6 +122,8 @@ mod tests {
             "a:0",
             "a:70000",
             "::1:7460",
+            "[db]",
+            "[not:ipv6]:1",
             "https://a:1",
             "http://",
             "http://a:1/metrics",

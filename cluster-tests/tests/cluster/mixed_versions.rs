@@ -154,7 +154,6 @@ async fn one_node_holds_the_version_until_it_is_let_go() {
     assert_eq!(cluster.wait_exit(3).await, Some(EXIT_DATA_DIR));
     let said = cluster.log_since(3, log);
     assert!(said.contains("cluster.max_version"), "{said}");
-
     cluster.set(&[("IMPRINT_CLUSTER_MAX_VERSION", "6")]);
     let log = cluster.log_mark(3);
     cluster.start_node(3);

@@ -403,7 +403,6 @@ enum Pass {
 async fn upgrade_under_load(
     cluster: &mut Cluster,
     released: PathBuf,
-
     after_restart: impl AsyncFn(&Cluster, Pass, u64),
 ) {
     let settings = [("segment_bytes", "64KiB")];

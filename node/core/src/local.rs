@@ -152,7 +152,6 @@ impl LocalNode {
             max_batch_bytes,
             ..BatchLimits::default()
         };
-
         let bytes = u32::try_from(limits.batch_bytes()).unwrap_or(u32::MAX);
         limits.max_user_headers_bytes = limits.max_user_headers_bytes.max(bytes);
         limits.max_header_field_bytes = limits.max_header_field_bytes.max(bytes);

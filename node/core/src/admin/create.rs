@@ -59,7 +59,7 @@ impl Admin {
         Ok(Arc::new(topic))
     }
 
-    /// Refuses to add `new` partitions to a wide topic without the feature, or if an even share of the replicas would exceed this
+    /// Refuses to add `new` partitions to a wide topic if an even share of the replicas would exceed this
     /// node's open-file limit. The nodes would stop once the partitions are written to. This node stands for all.
     pub(super) fn check_wide(
         &self,

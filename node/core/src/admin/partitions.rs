@@ -53,7 +53,6 @@ impl Admin {
         self.node.check_not_stopping()?;
         check_not_internal(&request.topic)?;
         self.node.check_formed()?;
-
         self.router.catch_up_with_controller(context).await?;
         let before = self.router.find_topic(&request.topic, context).await?;
         let state = self.node.controller();

@@ -57,7 +57,6 @@ impl Admin {
         let url = request.url.trim_end_matches('/');
         tiering::location(url).map_err(|problem| Failure::invalid("url", problem))?;
         self.prepare_change(context).await?;
-
         let state = self.node.controller();
         match (
             state.sections.tiering.check_url(url),

@@ -100,7 +100,6 @@ impl Admin {
         let mut brief = context.clone();
         brief.deadline -= context.left() / 2;
         let initial = settings::ROWS.iter().filter(|row| row.initial.is_some());
-
         let features: Vec<_> = initial.filter_map(|row| row.feature).collect();
         for feature in features {
             if self.control.is_or_becomes_active(feature) {

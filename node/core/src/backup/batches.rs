@@ -82,7 +82,6 @@ impl Backups<'_> {
             Allowance::Wait => (Vec::new(), 0),
             Allowance::UpTo(bytes) => (self.admit(&request.batches, found.group().0)?, bytes),
         };
-
         let end_of =
             |batch: &AdmittedBatch| batch.header().base_offset.checked_add(batch.span().into());
         let full_at = self

@@ -60,7 +60,8 @@ impl Control {
         Ok(self.features_status())
     }
 
-    /// Precedes every request of a client that is not about the nodes themselves. It waits for a version that is about to rise.
+    /// Precedes every call of a client that is not about the nodes themselves, and waits for a version that is about to rise. A
+    /// stream needs no check: it finds no partition open.
     pub async fn need_served_version(&self, context: &CallContext) -> Result<(), Failure> {
         while !self.node.controller.borrow().versions.is_served() {
             self.node.check_formed()?;

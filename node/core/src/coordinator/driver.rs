@@ -122,7 +122,6 @@ impl Tick<'_> {
     async fn expire(&self) {
         let shard = &self.coordinator.shard;
         let now_ms = self.service.shards.clock.now_ms();
-
         let commands = {
             let mut sessions = shard.sessions.lock();
             let Some(sessions) = sessions.as_mut() else {

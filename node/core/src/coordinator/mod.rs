@@ -316,7 +316,6 @@ impl Coordinator {
     ) -> Result<Option<Arc<TopicRecord>>, Failure> {
         self.node.check_not_stopping()?;
         self.node.check_formed()?;
-
         self.host.topic::<GroupsState>(context).await
     }
 

@@ -73,7 +73,6 @@ impl Mirrors {
             let problem = format!("{} ms is in the future", spec.from_ms);
             return Err(Failure::invalid("from_timestamp_ms", problem));
         }
-
         if spec.tiered && state.sections.tiering.url.is_none() {
             return Err(Failure::invalid("tiered", NO_BUCKET));
         }

@@ -155,7 +155,6 @@ impl Produce {
             );
             return Err(Failure::new(Reason::ProducerFenced, message));
         }
-
         // After a failure the old limit holds, and the next batch tries again.
         _ = replica
             .limit_producers(self.node.batch_settings().max_producers, context.deadline)

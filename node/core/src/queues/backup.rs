@@ -103,7 +103,6 @@ impl Queues {
                 copy_order,
                 ..queue.detached(end.unwrap_or(u64::MAX))
             };
-
             // The other cluster's clock may have been far ahead.
             queue.resume_pauses(self.clock.now_micros() + u64::from(MAX_RETRY_PAUSE_MS) * 1000);
             let id = topic.partitions[one.partition as usize].partition_id;

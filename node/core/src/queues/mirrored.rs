@@ -174,7 +174,6 @@ impl Queues {
                 _ => copies.push(one.clone()),
             }
         }
-
         let mut edits = self.replacing((group, topic), &copies, mode.order, |index| {
             ends.get(index as usize).copied()
         })?;

@@ -91,7 +91,6 @@ async fn balance(core: &Core) {
         sleep(core.node.settings.get(keys::BALANCE_INTERVAL)).await;
         let leads = core.node.led_replica(CONTROLLER).is_some();
         let state = core.controller();
-
         if leads && !state.sections.placement.leader_balance_off {
             fit = core.operations.balance_leaders(&fit, &context()).await;
         } else {

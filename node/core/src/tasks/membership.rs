@@ -110,8 +110,8 @@ impl Driver<'_> {
 
     async fn round(&self, work: impl Future<Output = Result<(), Failure>>) {
         let mut states = self.core.parts.controller.clone();
-        let is_on = states.borrow_and_update().versions.is_on(MEMBERSHIP);
-        if is_on && let Err(failure) = Box::pin(work).await {
+        let is_served = states.borrow_and_update().versions.is_served();
+        if is_served && let Err(failure) = Box::pin(work).await {
             tracing::debug!(%failure, "a membership change is retried");
         }
         tokio::select! {

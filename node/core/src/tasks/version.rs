@@ -21,10 +21,16 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Until the node stops.
 pub async fn run(core: Arc<Core>) {
     let mut states = core.parts.controller.clone();
-    let mut stopping = core.stopping();
+    let (mut stopping, mut told) = (core.stopping(), None);
     loop {
-        states.borrow_and_update();
+        let is_in_use = states.borrow_and_update().has_had_user_topics();
         look(&core).await;
+        let waits = core.control.why_not_served().filter(|_| is_in_use);
+        let waits = core.control.outdated_peer().or(waits);
+        if let Some(reason) = waits.as_ref().filter(|_| waits != told) {
+            tracing::warn!(%reason, "no client is served");
+        }
+        told = waits;
         let pause = match core.control.pending_initial_version() {
             Some(_) => LOOK_EVERY_AT_FIRST,
             None => LOOK_EVERY,

@@ -88,7 +88,6 @@ async fn a_node_that_lags_refuses_nothing_for_good_that_was_decided_long_ago() {
         let refused = core.call(named(""), &context()).await;
         let refused = refused.expect_err("not known here");
         assert!(refused.reason.is_safe_to_retry(), "{refused}");
-
         // At the controller's leader it is looked up again before a command is refused.
         let taken = Command::TakeProducerIds { count: 1 };
         let refused = cluster.core(2).control.command(&taken, &context()).await;

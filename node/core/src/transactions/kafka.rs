@@ -75,7 +75,6 @@ impl Request<'_> {
             Phase::Open if end.producer == current => Ok(()),
             _ if !is_repeat => self.open_to_abort(end).await,
             Phase::Decided | Phase::Complete => Ok(()),
-
             Phase::Open | Phase::Empty => {
                 let message = format!("the producer has gone on to epoch {}", current.epoch);
                 Err(Failure::new(Reason::ProducerFenced, message))

@@ -49,7 +49,6 @@ impl LinkTask {
         report: &MirrorReport,
     ) -> Result<(), Failure> {
         let state = self.mirrors.node.controller();
-
         let link = state.sections.mirrors.link(&self.link)?;
         let behind = self
             .whole

@@ -219,7 +219,6 @@ impl LinkTask {
             before.clear();
         }
         let (mirrors, before) = (&self.mirrors, &before);
-
         let store = async |copied: &CopiedGroup| {
             let digest = checkpoint.digest(&copied.group);
             if before.get(&copied.group.name) != Some(&digest)

@@ -93,7 +93,6 @@ pub(super) async fn create(call: &Call, request: CreateAclsRequest) -> CreateAcl
     let allowed = call
         .require(Right::Alter, Resource::Cluster)
         .and_then(|()| request.creations.iter().try_for_each(check_not_filter));
-
     let mut response = CreateAclsResponse::default();
     for creations in request.creations.chunks(MAX_ACLS_PER_USER) {
         let parsed = creations
@@ -103,7 +102,6 @@ pub(super) async fn create(call: &Call, request: CreateAclsRequest) -> CreateAcl
         let valid = Vec::from_iter(parsed.iter().flatten());
         let stored = match valid[..] {
             [] => Ok(()),
-
             _ => store(call, &valid, &context).await,
         };
         for one in &parsed {

@@ -41,7 +41,6 @@ pub(crate) fn with_features(call: &Call, mut response: ApiVersionsResponse) -> A
                 .with_max_version(level);
             response.supported_features.push(supported);
         }
-
         let finalized = FinalizedFeatureKey::default()
             .with_name(name.into())
             .with_min_version_level(level)

@@ -238,7 +238,6 @@ impl<'a> Translation<'a> {
         let is_listed = |config: &&Definition| match config.name {
             name if Some(name) == COMPACTION.kafka => compacts && is_on(version::COMPACTION),
             name if Some(name) == PROTECTED.kafka => is_protected(settings),
-
             _ => true,
         };
         let described = |config| self.describe_one(settings, config, replication);

@@ -51,7 +51,8 @@ RUN groupadd --system --gid 7460 imprint \
  && useradd --system --uid 7460 --gid 7460 --home-dir /data --no-create-home --shell /usr/sbin/nologin imprint \
  && install -d -o imprint -g imprint -m 0750 /data
 ENV IMPRINT_DATA_DIR=/data
-USER imprint
+# Kubernetes checks `runAsNonRoot` only against a number.
+USER 7460:7460
 WORKDIR /data
 VOLUME /data
 # gRPC for clients and admin, RPC between nodes, HTTP for the console, metrics and health; the schema registry and Kafka.

@@ -70,6 +70,12 @@ check "a topic's large number stays whole" prints '{\"retention.ms\":31536000000
   render --set-json 'topics=[{"name": "a", "config": {"retention.ms": 31536000000}}]'
 check "the topics' job keeps its log" lacks hook-succeeded all -s templates/topics.yaml
 check "the topics' job logs in with TLS" prints IMPRINT_CLIENT_CA all -s templates/topics.yaml
+check "the backup's pod has the nodes' labels" prints 'team: log' all -s templates/backup.yaml
+check "and their annotations" prints 'annotations: {"team":"log"}' all -s templates/backup.yaml
+check "and their service account" prints 'serviceAccountName: log-imprint' all -s templates/backup.yaml
+check "no label makes it a node" lacks 'component: node' all -s templates/backup.yaml --set 'podLabels.app\.kubernetes\.io/component=node'
+check "other jobs get no cloud role" lacks team all -s templates/users.yaml
+check "the image's user is a number, as runAsNonRoot needs" grep -x 'USER 7460:7460' "$ROOT/Dockerfile"
 check "the packaged chart has the alerts" prints 'alert: ImprintClusterDown' packaged
 
 check "an open cluster needs a choice" fails_with insecure=true bare

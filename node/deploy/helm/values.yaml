@@ -44,12 +44,12 @@ spread:
 # These two apply to the jobs too.
 nodeSelector: {}
 tolerations: []
-# These four only to the nodes.
+# These two only to the nodes.
 affinity: {}
 priorityClassName: ""
+# These three to the nodes and the backup job, as for a cloud role.
 podLabels: {}
 podAnnotations: {}
-# Of the service account of the nodes and the backup job, such as a cloud role.
 serviceAccountAnnotations: {}
 # The image's user. Set the three ids to null where the platform assigns them.
 podSecurityContext:
@@ -124,7 +124,7 @@ backup:
   # Either a URL with s3://, az:// or gs://, or the name of a PersistentVolumeClaim of yours.
   url: ""
   claim: ""
-  # A Secret with AWS_* variables.
+  # A Secret with AWS_*, AZURE_* or GOOGLE_* variables.
   envSecret: ""
   # Flags of `imprint backup`. With `--keep N` older backups are deleted.
   args: []

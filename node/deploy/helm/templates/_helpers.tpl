@@ -75,6 +75,19 @@ labels:
 {{- if and $values.tls.secret (ne "off" (get $set (print "IMPRINT_TLS_" (last .)) | default (get $set "IMPRINT_TLS_MODE"))) }}true{{ end -}}
 {{- end -}}
 
+{{/* The start of a pod with all that a cloud grants a role by, from the context and the chart's own labels. */}}
+{{- define "imprint.identity" -}}
+{{- $ := first . -}}
+metadata:
+  labels:
+    {{- merge (last .) $.Values.podLabels | toYaml | nindent 4 }}
+  {{- with $.Values.podAnnotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
+spec:
+  serviceAccountName: {{ include "imprint.name" $ }}
+{{- end -}}
+
 {{/* What the pods of nodes and jobs have in common. */}}
 {{- define "imprint.pod" -}}
 automountServiceAccountToken: false
@@ -136,7 +149,7 @@ An `optional` Secret may be missing.
 
 {{/*
 The pod of a job. Takes the map of imprint.login, with the job's `name`, its `container` fields, and lists of further `env` and `volumes`.
-Each volume is mounted at /NAME. A job gets the CA, and not the nodes' key.
+Each volume is mounted at /NAME. A job gets the CA, and not the nodes' key. With `asNodes` it has their imprint.identity.
 */}}
 {{- define "imprint.job" -}}
 {{- $values := .root.Values -}}
@@ -145,15 +158,16 @@ Each volume is mounted at /NAME. A job gets the CA, and not the nodes' key.
 {{- $ca := dict "secretName" . "items" (list (dict "key" "ca.crt" "path" "ca.crt")) "optional" ($.optional | default false) -}}
 {{- $volumes = append $volumes (dict "name" "tls" "secret" $ca) -}}
 {{- end -}}
+{{- $labels := set (include "imprint.labels" .root | fromYaml) "app.kubernetes.io/component" .name -}}
+{{- if .asNodes -}}
+{{ include "imprint.identity" (list .root $labels) }}
+{{- else -}}
 metadata:
   labels:
-    {{- include "imprint.labels" .root | nindent 4 }}
-    app.kubernetes.io/component: {{ .name }}
+    {{- toYaml $labels | nindent 4 }}
 spec:
+{{- end }}
   restartPolicy: Never
-  {{- with .account }}
-  serviceAccountName: {{ . }}
-  {{- end }}
   {{- include "imprint.pod" .root | nindent 2 }}
   containers:
     - {{ include "imprint.container" .root | indent 6 | trim }}

@@ -11,7 +11,7 @@
 {{- with .envSecret }}
 {{- $_ := set $container "envFrom" (list (dict "secretRef" (dict "name" .))) }}
 {{- end }}
-{{- $job := dict "root" $ "name" "backup" "account" (include "imprint.name" $) "userSecret" .userSecret "container" $container }}
+{{- $job := dict "root" $ "name" "backup" "asNodes" true "userSecret" .userSecret "container" $container }}
 {{- with .claim }}
 {{- $_ := set $job "volumes" (list (dict "name" "backup" "persistentVolumeClaim" (dict "claimName" .))) }}
 {{- end -}}

@@ -96,14 +96,7 @@ spec:
         {{- end }}
         resources: {requests: {storage: {{ quote .Values.storage.size }}}}
   template:
-    metadata:
-      labels:
-        {{- merge (include "imprint.nodes" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
-      {{- with .Values.podAnnotations }}
-      annotations: {{ toJson . }}
-      {{- end }}
-    spec:
-      serviceAccountName: {{ $name }}
+    {{- include "imprint.identity" (list . (include "imprint.nodes" . | fromYaml)) | nindent 4 }}
       {{- include "imprint.pod" . | nindent 6 }}
       terminationGracePeriodSeconds: {{ add .Values.safeStopSeconds 45 }}
       {{- with .Values.priorityClassName }}

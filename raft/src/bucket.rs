@@ -37,13 +37,25 @@ pub trait Bucket: Send + Sync + fmt::Debug + 'static {
     /// The last components of the objects and directories directly in `dir`, in any order.
     async fn list(&self, dir: &str) -> Result<Vec<String>, BucketError>;
 
-    /// A part of [`Bucket::list`], and the `token` of the next part, if there is one.
+    /// A part of [`Bucket::list`], and the `token` of the next part, if there is one. Any part may be empty.
     async fn list_page(
         &self,
         dir: &str,
         _token: Option<String>,
     ) -> Result<(Vec<String>, Option<String>), BucketError> {
         Ok((self.list(dir).await?, None))
+    }
+
+    /// Whether `dir` has nothing. It lists only up to the first name.
+    async fn is_empty(&self, dir: &str) -> Result<bool, BucketError> {
+        let mut token = None;
+        loop {
+            let (names, next) = self.list_page(dir, token).await?;
+            if !names.is_empty() || next.is_none() {
+                return Ok(names.is_empty());
+            }
+            token = next;
+        }
     }
 
     /// Succeeds also if there is no such object.

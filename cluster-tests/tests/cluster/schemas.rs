@@ -167,7 +167,7 @@ async fn an_import_names_the_settings_that_it_does_not_copy() {
     }
 }
 
-/// The URL of another registry, which has these paths and responses.
+/// The URL of another registry, which has these paths and responses. Its firewall wants a User-Agent.
 fn registry_with(responses: Vec<(&'static str, Value)>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -177,6 +177,7 @@ fn registry_with(responses: Vec<(&'static str, Value)>) -> String {
             let head = String::from_iter(lines.take_while(|line| !line.is_empty()));
             let path = head.split([' ', '?']).nth(1);
             let response = match responses.iter().find(|(known, _)| Some(*known) == path) {
+                _ if !head.contains("user-agent: ") => "HTTP/1.0 403 Forbidden\r\n\r\n".to_owned(),
                 Some((_, body)) => format!("HTTP/1.0 200 OK\r\n\r\n{body}"),
                 None => "HTTP/1.0 404 Not Found\r\n\r\n".to_owned(),
             };

@@ -15,6 +15,7 @@ mod kafka;
 mod layering;
 mod names;
 mod nodes;
+mod outside_services;
 mod queues;
 mod readiness;
 mod registry;

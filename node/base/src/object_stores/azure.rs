@@ -42,16 +42,21 @@ pub(super) fn open(remote: &Remote, access: &Access) -> Result<Opened, SetupErro
         None if access.may_use_role => {}
         None => return Err(SetupError::NoCredentials),
     }
-    if !builder
-        .get_config_value(&Key::AccountName)
-        .is_some_and(|name| is_name(&name))
-    {
-        let problem = "AZURE_STORAGE_ACCOUNT_NAME must be the name of a storage account";
-        return Err(SetupError::Client(problem.to_owned()));
+    let endpoint = access.endpoint.clone();
+    let endpoint = endpoint.or_else(|| builder.get_config_value(&Key::Endpoint));
+    // Only the default endpoint and an account key's signatures contain the name, but `object_store` always asks for one.
+    let needs_name = endpoint.is_none() || builder.get_config_value(&Key::AccessKey).is_some();
+    match builder.get_config_value(&Key::AccountName) {
+        Some(name) if is_name(&name) => {}
+        None if !needs_name => builder = builder.with_account("unnamed"),
+        _ => {
+            let problem =
+                "AccountName or AZURE_STORAGE_ACCOUNT_NAME must be the name of a storage account";
+            return Err(SetupError::Client(problem.to_owned()));
+        }
     }
     check_header(Key::Token, builder.get_config_value(&Key::Token))?;
-    let endpoint = access.endpoint.clone();
-    if let Some(endpoint) = endpoint.or_else(|| builder.get_config_value(&Key::Endpoint)) {
+    if let Some(endpoint) = endpoint {
         let (url, is_plain) = check_endpoint(endpoint)?;
         builder = builder.with_allow_http(is_plain).with_endpoint(url);
     }

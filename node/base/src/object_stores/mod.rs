@@ -11,12 +11,12 @@ mod s3;
 pub use location::{FORMS, Location, Provider, Remote};
 
 use crate::support::{
-    http_client::{http_url, install_tls},
+    http_client::{USER_AGENT, http_url, install_tls},
     private_file,
 };
 use imprint_raft::causes::with_causes;
 use object_store::{
-    Certificate, ClientOptions, ObjectStore, RetryConfig,
+    Certificate, ClientConfigKey, ClientOptions, ObjectStore, RetryConfig,
     list::{PaginatedListOptions, PaginatedListStore},
     local::LocalFileSystem,
     path::Path,
@@ -172,7 +172,9 @@ impl Opened {
 
 impl Access {
     fn client_options(&self) -> io::Result<ClientOptions> {
-        let options = ClientOptions::new().with_timeout(REQUEST_TIMEOUT);
+        let options = ClientOptions::new()
+            .with_timeout(REQUEST_TIMEOUT)
+            .with_config(ClientConfigKey::UserAgent, USER_AGENT);
         let Some(path) = self.ca_file.as_deref().map(std::path::Path::new) else {
             return Ok(options);
         };

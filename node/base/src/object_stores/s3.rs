@@ -26,8 +26,12 @@ pub(super) fn open(remote: &Remote, access: &Access) -> Result<Opened, SetupErro
         let problem = "a URL with a profile needs a credentials file";
         return Err(SetupError::Client(problem.to_owned()));
     }
-    let from_variables =
-        variables("AWS_").filter_map(|(name, value)| Some((name.parse().ok()?, value)));
+    // A bucket with Object Lock refuses an upload without a checksum. SHA-256 is already computed for the signature.
+    let checksum = std::env::var("AWS_CHECKSUM_ALGORITHM").unwrap_or_else(|_| "sha256".to_owned());
+    let from_variables = variables("AWS_")
+        .filter_map(|(name, value)| Some((name.parse::<Key>().ok()?, value)))
+        .filter(|(key, _)| *key != Key::Checksum)
+        .chain((checksum != "none").then_some((Key::Checksum, checksum)));
     let from_settings = [
         (Key::Region, &access.region),
         (Key::S3Endpoint, &access.endpoint),

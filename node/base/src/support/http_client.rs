@@ -6,6 +6,8 @@ use std::{error::Error, time::Duration};
 
 /// For one request, from the DNS lookup to its last byte.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// Common firewall rules refuse a request without one.
+pub(crate) const USER_AGENT: &str = concat!("imprint/", env!("CARGO_PKG_VERSION"));
 
 /// Chooses the cryptography of HTTP clients. Call it before building one.
 pub(crate) fn install_tls() {
@@ -39,7 +41,10 @@ pub fn roots(pem: &[u8]) -> Result<Vec<Certificate>, String> {
 /// A client that follows no redirect. Without `roots` it may read the system's CAs, which blocks.
 pub fn client_for(url: &Url, roots: Option<Vec<Certificate>>) -> Result<Client, String> {
     install_tls();
-    let mut builder = Client::builder().timeout(TIMEOUT).redirect(Policy::none());
+    let mut builder = Client::builder()
+        .user_agent(USER_AGENT)
+        .timeout(TIMEOUT)
+        .redirect(Policy::none());
     if is_loopback(url) {
         builder = builder.no_proxy();
     }

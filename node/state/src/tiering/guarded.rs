@@ -52,7 +52,7 @@ impl Bucket for Guarded {
         if !is_lost || Bug::MissingWithoutProof.is_planted() {
             return result;
         }
-        if self.bucket.list_page(prefix, None).await?.0.is_empty() {
+        if self.bucket.is_empty(prefix).await? {
             return Err(BucketError::Unavailable(super::ownership::wrong_bucket(
                 prefix,
             )));

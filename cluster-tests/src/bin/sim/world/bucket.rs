@@ -290,6 +290,18 @@ impl Bucket for Access {
         .await
     }
 
+    /// The first page is empty, as Azure and S3 allow.
+    async fn list_page(
+        &self,
+        dir: &str,
+        token: Option<String>,
+    ) -> Result<(Vec<String>, Option<String>), BucketError> {
+        match token {
+            None => Ok((Vec::new(), Some("next".to_owned()))),
+            Some(_) => Ok((self.list(dir).await?, None)),
+        }
+    }
+
     async fn delete(&self, name: &str) -> Result<(), BucketError> {
         self.store.lock().deletes.push((self.host, name.to_owned()));
         self.request(self.draw_trouble(), self.change(name, None), |_| ())

@@ -185,11 +185,8 @@ impl Round<'_> {
             return Ok((began, Vec::new()));
         }
         let saw_claim = !self.own_claims().await?.is_empty();
-        if !saw_claim && self.expects_objects() {
-            let (names, _) = self.reply(self.bucket.list_page(prefix, None)).await?;
-            if names.is_empty() {
-                return Err(ownership::wrong_bucket(prefix).into());
-            }
+        if !saw_claim && self.expects_objects() && self.reply(self.bucket.is_empty(prefix)).await? {
+            return Err(ownership::wrong_bucket(prefix).into());
         }
         let recorded = match unstored
             .take()

@@ -2,8 +2,9 @@
 
 use axum::{
     Router,
-    extract::State,
+    extract::{Request, State},
     http::{HeaderMap, StatusCode},
+    middleware::map_request,
     routing::get,
 };
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
@@ -102,6 +103,7 @@ impl Provider {
                 get(move || std::future::ready(metadata.clone())),
             )
             .route("/keys", get(keys))
+            .layer(map_request(firewall))
             .with_state(Arc::clone(&provider));
         tokio::spawn(axum::serve(listener, routes).into_future());
         provider
@@ -160,6 +162,12 @@ fn listen() -> (TcpListener, SocketAddr) {
     listener.set_nonblocking(true).unwrap();
     let address = listener.local_addr().unwrap();
     (TcpListener::from_std(listener).unwrap(), address)
+}
+
+/// Refuses a request without a User-Agent, as common firewall rules do.
+async fn firewall(request: Request) -> Result<Request, StatusCode> {
+    let is_named = request.headers().contains_key("user-agent");
+    is_named.then_some(request).ok_or(StatusCode::FORBIDDEN)
 }
 
 async fn keys(

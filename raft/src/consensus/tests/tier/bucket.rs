@@ -94,6 +94,18 @@ impl Bucket for MemBucket {
         Ok(children.into_iter().collect())
     }
 
+    /// The first page is empty, as Azure and S3 allow.
+    async fn list_page(
+        &self,
+        dir: &str,
+        token: Option<String>,
+    ) -> Result<(Vec<String>, Option<String>), BucketError> {
+        match token {
+            None => Ok((Vec::new(), Some("next".to_owned()))),
+            Some(_) => Ok((self.list(dir).await?, None)),
+        }
+    }
+
     async fn delete(&self, name: &str) -> Result<(), BucketError> {
         self.wait_while(Mode::Hangs).await?;
         self.objects.lock().remove(name);

@@ -255,6 +255,7 @@ impl Client {
             partition,
             batch: batch.as_bytes().clone(),
             expected_offset: options.expected_offset,
+            topic_id: 0,
         };
         let plan = Plan {
             want: Want::Leader(key.clone()),

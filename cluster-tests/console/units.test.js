@@ -18,7 +18,7 @@ test("offsets above 2^53 stay exact", async () => {
     const covered = offsets.filter((offset) => from <= offset && offset < next);
     const messages = covered.map((offset) => ({ offset: `${offset}`, time_us: 0, key: null, value: { base64: "", size: 0 } }));
     const read = { from: `${from}`, next: `${next}`, start: `${start}`, end: `${end}`, open_transaction: false, messages };
-    return { partitions: 1, reads: [read] };
+    return { topic_id: "1", partitions: 1, reads: [read] };
   };
   const reader = new Reader(request, [0], "end");
   /** @type {Row[]} */

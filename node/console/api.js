@@ -65,13 +65,13 @@ export function post(name, request, signal) {
  * @param {(page: Responses[Name]) => Item[]} itemsOf
  * @param {AbortSignal} signal
  */
-export async function pages(name, itemsOf, signal) {
+export async function pages(name, itemsOf, signal, query = {}) {
   /** @type {Item[]} */
   const items = [];
   let after = "";
   do {
     /** @type {Responses[Name]} */
-    const page = await call(name, { after }, signal);
+    const page = await call(name, { ...query, after }, signal);
     items.push(...itemsOf(page));
     after = page.next;
   } while (after && items.length < MAX_LISTED);

@@ -123,7 +123,7 @@ function pageAt([section, name, tab], query, context) {
   if (section === "groups") return name ? [name, groupPage(context, name)] : ["Consumer groups", groupsPage(context)];
   if (section === "schemas") return name ? [name, subjectPage(context, name, query)] : ["Schemas", schemasPage(context)];
   if (section === "transactions")
-    return name ? [name, transactionPage(context, name)] : ["Transactions", transactionsPage(context)];
+    return name ? [name, transactionPage(context, name)] : ["Transactions", transactionsPage(context, query.get("topic"))];
   if (section === "mirrors") return ["Mirrors", mirrorsPage(context)];
   if (section === "nodes" && name) return [`Node ${name}`, nodePage(context, name)];
   if (section === "settings") return ["Cluster settings", clusterSettingsPage(context)];

@@ -118,6 +118,8 @@ export class Reader {
     const behind = [];
     for (const [cursor, read] of await this.#read(this.cursors, () => "end")) {
       const end = BigInt(read.from);
+      // The first page could not read this partition.
+      if (cursor.tailOffset === undefined) this.skipped += end - BigInt(read.start);
       cursor.tailOffset ??= end;
       if (end - cursor.tailOffset > MAX_TAIL_LAG) {
         this.skipped += end - PREVIEWS - cursor.tailOffset;

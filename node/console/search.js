@@ -10,8 +10,7 @@ const STEPS_AT_ONCE = 4;
 /** After steps that read nothing, as under a quota. */
 const IDLE_MS = 250;
 
-/** @typedef {{ partition: number, from: bigint, next: bigint, until: bigint, problem: string }} Cursor */
-/** @typedef {{ times: Record<string, string>, first?: bigint, last?: bigint }} Bounds */
+/** @typedef {{ partition: number, from: bigint, next: bigint, until: bigint, problem: string, openTransaction?: boolean }} Cursor */
 
 export class Search {
   /** @type {"running" | "done" | "cancelled" | "bytes" | "matches" | "failed"} */
@@ -20,15 +19,19 @@ export class Search {
   rows = [];
   /** @type {Cursor[] | undefined} */
   cursors;
+  /** The steps read only the topic that had the name when the search began. */
+  topicId = "";
+  /** The matches of the pages before `rows`. */
+  earlier = 0;
   bytes = 0;
   messages = 0;
-  undecoded = 0;
-  undecodedWhy = "";
+  unsure = 0;
+  unsureWhy = "";
   error = "";
   #run = new AbortController();
 
   /**
-   * @param {{ topic: string, partition: string, bounds: Bounds, filter: Filter, limit: number }} query
+   * @param {{ topic: string, bounds: Record<string, string>, filter: Filter, limit: number }} query
    * @param {AbortSignal} signal
    */
   constructor(query, signal) {
@@ -37,10 +40,12 @@ export class Search {
     this.resume();
   }
 
-  /** The share of the range's offsets that was searched. */
+  /** The share of the range's offsets that was searched. NaN if a partition's range is unknown. */
   get progress() {
-    const total = sum(this.cursors?.map(({ from, until }) => Number(until - from)) ?? []);
-    return total ? sum(this.cursors?.map(({ from, next }) => Number(next - from)) ?? []) / total : Number(this.state === "done");
+    if (!this.cursors) return 0;
+    if (this.cursors.some(({ from, until, problem }) => problem && from === until)) return NaN;
+    const total = sum(this.cursors.map(({ from, until }) => Number(until - from)));
+    return total ? sum(this.cursors.map(({ from, next }) => Number(next - from))) / total : 1;
   }
 
   cancel() {
@@ -50,7 +55,7 @@ export class Search {
 
   /** Goes on from where it stopped, with a new allowance of bytes. */
   async resume() {
-    if (this.state === "matches") this.rows = [];
+    if (this.state === "matches") this.earlier += this.rows.splice(0).length;
     this.#run = new AbortController();
     const signal = AbortSignal.any([this.signal, this.#run.signal]);
     this.state = "running";
@@ -69,13 +74,10 @@ export class Search {
 
   /** @param {AbortSignal} signal */
   async #ranges(signal) {
-    const { topic, partition, bounds } = this.query;
-    const ranges = await call("search-range", { topic, ...bounds.times, ...(partition && { partition }) }, signal);
-    return ranges.map(({ partition, problem = "", ...range }) => {
-      let [from, until] = [BigInt(range.from ?? 0), BigInt(range.until ?? 0)];
-      if (bounds.first !== undefined && bounds.first > from) from = bounds.first;
-      if (bounds.last !== undefined && bounds.last < until) until = bounds.last + 1n;
-      return { partition, from, next: from, until: until > from ? until : from, problem };
+    const { topic_id, ranges } = await call("search-range", { topic: this.query.topic, ...this.query.bounds }, signal);
+    this.topicId = topic_id;
+    return ranges.map(({ partition, from = 0, until = 0, problem = "" }) => {
+      return { partition, from: BigInt(from), next: BigInt(from), until: BigInt(until), problem };
     });
   }
 
@@ -91,7 +93,7 @@ export class Search {
       if (this.bytes >= limit) return "bytes";
       const [some, before] = [queue.splice(0, STEPS_AT_ONCE), this.bytes];
       await Promise.all(some.map((cursor) => this.#step(cursor, Math.ceil((limit - before) / some.length), signal)));
-      queue.push(...some.filter(({ next, until, problem }) => next < until && !problem));
+      queue.push(...some.filter((one) => one.next < one.until && !one.problem && !one.openTransaction));
       if (queue.length > 0 && this.bytes === before) await new Promise((resolve) => setTimeout(resolve, IDLE_MS));
     }
     return "done";
@@ -104,16 +106,15 @@ export class Search {
    */
   async #step(cursor, max_bytes, signal) {
     const { partition, next, until } = cursor;
-    const { topic, filter } = this.query;
+    const range = { topic: this.query.topic, topic_id: this.topicId, partition, from: `${next}`, until: `${until}` };
     try {
-      const step = await post("search", { topic, partition, from: `${next}`, until: `${until}`, max_bytes, filter }, signal);
+      const step = await post("search", { ...range, max_bytes, filter: this.query.filter }, signal);
       if (signal.aborted) return;
-      cursor.next = BigInt(step.next);
-      cursor.problem = step.open_transaction ? "an open transaction holds back its newer messages" : "";
+      [cursor.next, cursor.problem, cursor.openTransaction] = [BigInt(step.next), "", step.open_transaction];
       this.bytes += step.bytes;
       this.messages += step.messages;
-      this.undecoded += step.undecoded;
-      this.undecodedWhy ||= step.undecoded_why;
+      this.unsure += step.unsure;
+      this.unsureWhy ||= step.unsure_why;
       this.rows.push(...step.matches.map((match) => ({ ...match, partition })));
       this.rows.sort((a, b) => a.time_us - b.time_us);
       redraw();

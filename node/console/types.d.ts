@@ -10,18 +10,18 @@ export interface Responses {
   verify: Verification[];
   groups: { groups: GroupSummary[]; next: string };
   group: Group | Queue;
-  messages: { partitions: number; reads: (Read | { error: string })[] };
+  messages: { topic_id: string; partitions: number; reads: (Read | { error: string })[] };
   message: Message;
   /** A partition has either its offsets or a problem. */
-  "search-range": { partition: number; from?: string; until?: string; problem?: string }[];
+  "search-range": { topic_id: string; ranges: { partition: number; from?: string; until?: string; problem?: string }[] };
   node: { not_ready: string; settings: NodeSetting[] };
   "cluster-config": ClusterConfig & { may_configure: boolean };
   transactions: { transactions: Transaction[]; next: string };
   transaction: Transaction;
   mirrors: Link[];
   access: Access;
-  /** Each is empty if there is nothing to tell by. */
-  "key-hash": { key_hash: string; partitioner: string; key_subject: string; value_subject: string };
+  /** The hash is empty if there is nothing to tell by. */
+  "key-hash": { key_hash: string; partitions: number; key_subject?: string; value_subject?: string };
   subjects: { subjects: SubjectSummary[]; next: string };
   subject: Subject;
   schema: Schema;
@@ -35,11 +35,12 @@ export interface Posts {
     messages: number;
     open_transaction: boolean;
     matches: Match[];
-    undecoded: number;
-    undecoded_why: string;
+    unsure: number;
+    unsure_why: string;
   };
   "create-topic": { warnings: string[] };
-  produce: { partition: number; offset: string };
+  /** A review returns the plan, and its confirmation only the offset. */
+  produce: { topic_id: string; partition: number; schemas: (number | null)[]; offset: string };
   "reset-group": Reset[];
   /** What the new settings delete, if it is a dry run. */
   "update-topic": { deletes: string[]; deletes_stored: boolean };
@@ -291,7 +292,6 @@ export interface Preview {
   time_us: number;
   key: Part | null;
   value: Part;
-  /** Absent from nodes of earlier releases. */
   tombstone?: boolean;
 }
 
@@ -313,9 +313,9 @@ export interface Filter {
 
 export interface Match extends Preview {
   /** The name of the header or field that matched. */
-  header?: Bytes;
-  /** The value, or that header's, without the bytes far before the match. Absent if the key matched. */
-  excerpt?: Bytes & { skipped: number };
+  header: Bytes | null;
+  /** The value, or that header's, without the bytes far before the match. Null if the key matched. */
+  excerpt: (Bytes & { skipped: number }) | null;
 }
 
 export interface Reset {
@@ -464,7 +464,6 @@ export interface SchemaVersion {
 
 export interface Schema {
   id: number;
-  format: string;
   text: string;
   references: { name: string; subject: string; version: number }[];
 }

@@ -157,6 +157,7 @@ async fn serve(service: Service, mut requests: Streaming<v1::SendStreamRequest>,
             partition: first.partition,
             batch: request.batch,
             expected_offset: request.expected_offset,
+            topic_id: 0,
         };
         let fault = service.0.obstacles.lock().unwrap().next();
         let result = match fault {

@@ -223,6 +223,7 @@ async fn send_once(cluster: &Cluster, id: u64) -> Result<v1::SendResponse, Statu
         partition: 0,
         batch: batch_of(b"is there room?").into_bytes(),
         expected_offset: None,
+        topic_id: 0,
     };
     let sent = LogServiceClient::new(channel).send(request).await;
     sent.map(tonic::Response::into_inner)

@@ -84,6 +84,7 @@ async fn golden_batches_come_back_from_each_node_and_stand_in_the_segments() {
             partition: 0,
             batch: Bytes::from(producer.clone()),
             expected_offset: None,
+            topic_id: 0,
         };
         let reply = log
             .send(request)

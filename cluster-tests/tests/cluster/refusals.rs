@@ -44,6 +44,7 @@ fn send(topic: &str, batch: Bytes) -> v1::SendRequest {
         partition: 0,
         batch,
         expected_offset: None,
+        topic_id: 0,
     }
 }
 

@@ -16,14 +16,15 @@ const MAX_BINARY_BYTES = 64 * 1024;
 
 /**
  * @param {string} topic
+ * @param {string} topic_id
  * @param {Row} row
  * @param {AbortSignal} signal
  * @param {() => void} onclose
  */
-export function messageDialog(topic, { partition, offset }, signal, onclose) {
+export function messageDialog(topic, topic_id, { partition, offset }, signal, onclose) {
   const command = `imprint consume ${topic} -p ${partition} --from ${offset} -n 1`;
   const body = new Remote(async () => {
-    const message = await call("message", { topic, partition: `${partition}`, offset }, signal);
+    const message = await call("message", { topic, topic_id, partition: `${partition}`, offset }, signal);
     const tombstone = () => notice("info", "This is a tombstone: its value is null, which deletes its key in a compacted topic.");
     return { summary: summary(message), value: message.tombstone ? tombstone : valueCard(message.value, command) };
   });
@@ -74,15 +75,11 @@ function valueCard(value, command) {
   const [jsonData, jsonText] = [decode(json), asText(json)];
   const tokens = jsonText && (jsonData.length === json.size ? indentJson(jsonText) : value.decoded && [jsonText]);
   /** @type {(selector: string, content: Content, shown: Uint8Array, whole?: Bytes) => (View | false)[]} */
-  const block = (selector, content, { length }, whole = value) => [
-    length < whole.size &&
-      notice(
-        "info",
-        `Showing the first ${size(length)}. For all of it, run `,
-        code(whole === value ? command : `${command} --decode`),
-      ),
-    h(selector, { tabindex: 0 }, content),
-  ];
+  const block = (selector, content, { length }, whole = value) => {
+    const all = code(whole === value ? command : `${command} --decode`);
+    const cut = length < whole.size && notice("info", `Showing the first ${size(length)}. For all of it, run `, all);
+    return [cut, h(selector, { tabindex: 0 }, content)];
+  };
   /** @type {Record<string, Content>} */
   const formats = {
     JSON: tokens && block("pre.wrap", highlight(tokens), jsonData, json),

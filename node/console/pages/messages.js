@@ -3,9 +3,10 @@
 /** @import { Content, View } from "../dom.js" */
 /** @import { Context } from "../main.js" */
 /** @import { Row } from "../reader.js" */
-import { call, Remote } from "../api.js";
+/** @import { Responses } from "../types.js" */
+import { ApiError, call, Remote } from "../api.js";
 import { h } from "../dom.js";
-import { digits, epochMs, localTime, OFFSET, TIME } from "../form.js";
+import { digits, epochMs, Form, localTime, OFFSET, TIME } from "../form.js";
 import { dateTime, plural, ranges, size } from "../format.js";
 import { MAX_PARTITIONS, Reader } from "../reader.js";
 import { badge, code, empty, inline, loaded, notice, problemLines, route } from "../widgets.js";
@@ -24,10 +25,8 @@ const STARTS = { newest: "Newest", oldest: "Oldest", offset: "Offset", time: "Ti
 export function messagesPage(context, topic, query) {
   const heading = topicHeading(context, topic, "messages");
   if (!context.session.messages) return () => [heading(), messagesOff()];
-  const browser = new Remote(async () => {
-    const { partitions } = await call("messages", { topic, reads: "" }, context.signal);
-    return new Browser(topic, partitionChoices(partitions), query, context.signal);
-  });
+  const { signal } = context;
+  const browser = new Remote(async () => new Browser(topic, await call("messages", { topic, reads: "" }, signal), query, signal));
   browser.load();
   return () => [heading(), loaded(browser, (browser) => browser.view())];
 }
@@ -35,6 +34,22 @@ export function messagesPage(context, topic, query) {
 export function messagesOff() {
   const hint = ["To turn it on, start the node with ", code("console.messages = true")];
   return h("div.card", {}, empty("Message browsing is off on this node", hint));
+}
+
+/**
+ * Why some partitions were not read to their end.
+ * @param {string} topic
+ * @param {{ partition: number, problem: string, openTransaction?: boolean }[]} cursors
+ */
+export function partitionNotices(topic, cursors) {
+  const failed = cursors.filter((one) => one.problem);
+  const open = ranges(cursors.filter((one) => one.openTransaction).map((one) => one.partition));
+  const holder = h("a", { href: `${route("transactions")}?${new URLSearchParams({ topic })}` }, "An open transaction");
+  return [
+    failed.length > 0 &&
+      notice("warning", h("b", {}, `Could not read ${plural(failed.length, "partition")}.`), problemLines(failed)),
+    open && notice("info", holder, ` holds back newer messages in partition ${open}.`),
+  ];
 }
 
 /** @param {View[]} rows */
@@ -75,6 +90,8 @@ class Listing {
   rows = [];
   /** Whether the tail has dropped old rows, so that the next page would leave a gap. */
   overflowed = false;
+  /** Whether paging has dropped the first rows. */
+  isCut = false;
   /** @type {Remote<Row[]> | undefined} */
   tail;
   #pause = new AbortController();
@@ -88,7 +105,7 @@ class Listing {
     this.signal = signal;
     this.pages = new Remote(async () => {
       await reader.page(this.rows);
-      this.rows.splice(0, this.rows.length - MAX_ROWS);
+      if (this.rows.splice(0, this.rows.length - MAX_ROWS).length > 0) this.isCut = true;
       return this.rows;
     });
     this.firstPage = this.pages.load();
@@ -117,26 +134,28 @@ class Browser {
   #dialog;
   /** @type {WeakMap<Row, View>} */
   #rowViews = new WeakMap();
+  #isRecreated = false;
 
   /**
    * @param {string} topic
-   * @param {Map<string, number[]>} choices
+   * @param {Responses["messages"]} found
    * @param {URLSearchParams} query
    * @param {AbortSignal} signal
    */
-  constructor(topic, choices, query, signal) {
+  constructor(topic, found, query, signal) {
     this.topic = topic;
-    this.choices = choices;
+    this.id = found.topic_id;
+    this.choices = partitionChoices(found.partitions);
     this.signal = signal;
     /** @type {(name: string, allowed: string[]) => string} */
     const chosen = (name, allowed) => allowed.find((one) => one === query.get(name)) ?? allowed[0];
     const time = Date.parse(query.get("time") ?? "") || Date.now() - 5 * 60_000;
-    this.form = {
-      partition: chosen("partition", [...choices.keys()]),
+    this.form = new Form({
+      partition: chosen("partition", [...this.choices.keys()]),
       from: chosen("from", Object.keys(STARTS)),
       offset: query.get("offset") ?? "0",
       time: localTime(time),
-    };
+    });
     this.listing = this.search();
   }
 
@@ -145,73 +164,76 @@ class Browser {
     this.#search.abort();
     this.#search = new AbortController();
     const signal = AbortSignal.any([this.signal, this.#search.signal]);
-    const { partition, from } = this.form;
-    const offset = digits(this.form.offset);
-    const time = epochMs(this.form.time);
+    const { partition, from, ...values } = this.form.values;
+    const [offset, time] = [digits(values.offset), epochMs(values.time)];
+    this.#isRecreated = false;
     const query = new URLSearchParams({ partition, from });
     if (from === "offset") query.set("offset", offset);
     if (from === "time") query.set("time", new Date(time).toISOString());
     history.replaceState(null, "", `${route("topics", this.topic, "messages")}?${query}`);
 
     const position = { oldest: "0", offset, time: `@${time}000` }[from] ?? "end";
-    const partitions = this.choices.get(partition) ?? [];
-    const reader = new Reader((reads) => call("messages", { topic: this.topic, reads }, signal), partitions, position);
+    const reader = new Reader((reads) => this.request(reads, signal), this.choices.get(partition) ?? [], position);
     return new Listing(reader, signal);
+  }
+
+  /**
+   * Starts again if the name now belongs to another topic, whose offsets have nothing to do with the rows.
+   * @param {string} reads
+   * @param {AbortSignal} signal
+   */
+  async request(reads, signal) {
+    const found = await call("messages", { topic: this.topic, reads }, signal);
+    if (found.topic_id === this.id) return found;
+    const wasLive = this.listing.tail;
+    [this.id, this.choices] = [found.topic_id, partitionChoices(found.partitions)];
+    [this.form.values.partition] = this.choices.keys();
+    this.listing = this.search();
+    this.#isRecreated = true;
+    if (wasLive) this.listing.follow();
+    throw new ApiError(404, "the topic was re-created");
   }
 
   toggleTail() {
     if (this.listing.tail) return this.listing.pause();
-    this.form.from = "newest";
+    this.form.values.from = "newest";
     this.listing = this.search();
     this.listing.follow();
   }
 
   view() {
-    const { tail, pages } = this.listing;
-    return [this.toolbar(), loaded(tail ?? pages, (rows) => [...this.notices(), this.table(rows)]), this.#dialog?.()];
+    const { tail, pages, reader } = this.listing;
+    const notices = [
+      this.#isRecreated && notice("warning", "The topic was deleted and created again. These are the new topic's messages."),
+      ...partitionNotices(this.topic, reader.cursors),
+      reader.skipped > 0n && notice("info", `The tail could not keep up, and skipped ${plural(reader.skipped, "offset")}.`),
+    ];
+    return [this.toolbar(), loaded(tail ?? pages, (rows) => [...notices, this.table(rows)]), this.#dialog?.()];
   }
 
   toolbar() {
     const { form, listing } = this;
-    /** @type {(name: keyof typeof form) => import("../dom.js").Attributes} */
-    const bound = (name) => ({ value: form[name], required: true, oninput: (event) => (form[name] = event.target.value) });
-    /** @type {(name: keyof typeof form, options: string[][]) => View} */
-    const select = (name, options) => {
-      const items = options.map(([value, label]) => h("option", { value }, label));
-      return h("select", { ...bound(name), onchange: (event) => event.target.form.requestSubmit() }, items);
-    };
     const isAll = (/** @type {number[]} */ partitions) => partitions.length === this.choices.size - 1;
     const partitions = [...this.choices].map(([value, some]) => [value, isAll(some) ? "All" : ranges(some)]);
-    const offset = h("input", { ...bound("offset"), ...OFFSET });
-    const time = h("input", { ...bound("time"), ...TIME });
     return h(
       "form.toolbar",
-      { onsubmit: () => (this.listing = this.search()) },
-      h("label", {}, "Partitions", select("partition", partitions)),
-      h("label", {}, "Start from", select("from", Object.entries(STARTS))),
-      form.from === "offset" && h("label", {}, "Offset", offset),
-      form.from === "time" && h("label", {}, "Local time", time),
+      {
+        onsubmit: () => (this.listing = this.search()),
+        onchange: ({ target }) => target.tagName === "SELECT" && target.form.requestSubmit(),
+      },
+      form.select("Partitions", "partition", partitions),
+      form.select("Start from", "from", Object.entries(STARTS)),
+      form.values.from === "offset" && form.input("Offset", "offset", { ...OFFSET, required: true }),
+      form.values.from === "time" && form.input("Local time", "time", { ...TIME, required: true }),
       h("button", {}, "Load"),
       h("span.aside.live", { role: "status" }, listing.tail && !listing.tail.error && "Live"),
       h("button.primary", { type: "button", onclick: () => this.toggleTail() }, listing.tail ? "Pause" : "Tail live"),
     );
   }
 
-  notices() {
-    const { cursors, skipped } = this.listing.reader;
-    const failed = cursors.filter((one) => one.problem);
-    const open = ranges(cursors.filter((one) => one.openTransaction).map((one) => one.partition));
-    return [
-      failed.length > 0 &&
-        notice("warning", h("b", {}, `Could not read ${plural(failed.length, "partition")}.`), problemLines(failed)),
-      open && notice("info", `An open transaction holds back newer messages in partition ${open}.`),
-      skipped > 0n && notice("info", `Messages arrive faster than they can be shown: skipped ${plural(skipped, "offset")}.`),
-    ];
-  }
-
   /** @param {Row[]} rows */
   table(rows) {
-    const { reader, pages, tail, overflowed } = this.listing;
+    const { reader, pages, tail, overflowed, isCut } = this.listing;
     const hasMore = reader.hasMore && !tail && !overflowed;
     if (rows.length === 0 && !hasMore) {
       if (reader.cursors.some((one) => one.problem)) return null;
@@ -221,15 +243,20 @@ class Browser {
       return h("div.card", {}, empty(tail ? "Waiting for messages" : "No messages", hint));
     }
     const table = messageTable(rows.map((row) => this.#rowViews.get(row) ?? this.row(row)));
-    const count = `${plural(rows.length, "message")}, ${reader.backwards ? "newest" : "oldest"} first`;
+    const count = `${isCut || overflowed ? "Only the last " : ""}${plural(rows.length, "message")}`;
     const more = hasMore && h("button", { onclick: () => pages.load() }, pages.busy ? "Loading…" : "Load more");
-    return h("div.card", {}, table, h("footer", {}, h("span", {}, count), more));
+    return h(
+      "div.card",
+      {},
+      table,
+      h("footer", {}, h("span", {}, `${count}, ${reader.backwards ? "newest" : "oldest"} first`), more),
+    );
   }
 
   /** @param {Row} row */
   row(row) {
     const onclick = () => {
-      this.#dialog = messageDialog(this.topic, row, this.signal, () => (this.#dialog = undefined));
+      this.#dialog = messageDialog(this.topic, this.id, row, this.signal, () => (this.#dialog = undefined));
     };
     const view = messageRow(row, onclick);
     this.#rowViews.set(row, view);

@@ -22,46 +22,23 @@ const HASHES = new Map([
  * @param {Context} context
  * @param {string} topic
  */
-export function produceAction({ session, cluster, signal }, topic) {
+export function produceAction({ session, signal }, topic) {
   return new Action(session, "Produce message", () => {
-    const form = new Form({
-      key: "",
-      hash: "",
-      partition: "0",
-      value: "",
-      tombstone: "",
-      headers: "",
-      key_subject: "",
-      value_subject: "",
-    });
+    const texts = { key: "", value: "", headers: "", key_subject: "", value_subject: "" };
+    const form = new Form({ ...texts, hash: "topic", partition: "0", tombstone: "" });
     const { values } = form;
-    const count = cluster.data?.topics.find((one) => one.name === topic)?.partitions ?? 1;
-    let fitting = "";
-    let own = "auto";
-    const detected = call("key-hash", { name: topic }, signal)
-      .then(({ key_hash, partitioner, key_subject, value_subject }) => {
-        [fitting, own] = [key_hash, partitioner];
-        values.key_subject ||= key_subject;
-        values.value_subject ||= value_subject;
-      })
-      .catch(() => undefined)
-      .finally(() => {
-        values.hash ||= fitting === "other" ? "other" : "topic";
-        redraw();
-      });
-    /**
-     * Whether this choice may miss the partition of a recent key. A partitioner that is not settled will follow the keys.
-     * @param {string} hash
-     */
-    function misses(hash) {
-      if (hash === "topic" && own === "auto") return fitting === "other";
-      return Boolean(fitting) && fitting !== (hash === "topic" ? own : hash);
+    let [count, fitting] = [0, ""];
+    async function lookUp() {
+      const found = await call("key-hash", { name: topic }, signal);
+      [count, fitting] = [found.partitions, found.key_hash];
+      values.key_subject ||= found.key_subject ?? "";
+      values.value_subject ||= found.value_subject ?? "";
     }
+    let lookup = lookUp();
+    // The review repeats a lookup that failed, and shows its error.
+    lookup.then(redraw, redraw);
     const isByHand = () => !values.key || values.hash === "other";
-    const advice = () => {
-      if (fitting === "other") return "The topic's recent keys fit none of these hashes.";
-      return fitting && `The topic's recent keys fit ${fitting}.`;
-    };
+    const advice = () => `The topic's recent keys fit ${fitting === "other" ? "none of these hashes" : fitting}.`;
     const fields = () => [
       form.input("Key", "key", { placeholder: "None", required: Boolean(values.tombstone), autofocus: true }),
       Boolean(values.key) && form.select("Choose the partition by", "hash", [...HASHES]),
@@ -78,42 +55,27 @@ export function produceAction({ session, cluster, signal }, topic) {
       form.pairs("Headers, one name=value per line", "headers", "content-type=application/json"),
     ];
     async function review() {
-      await detected;
-      const { key } = values;
-      const hash = isByHand() ? null : values.hash;
+      await (lookup = lookup.catch(lookUp));
+      const { key, key_subject, value_subject } = values;
       const [value, headers] = [values.tombstone ? null : values.value, pairs(values.headers)];
-      const subjects = {
-        key_subject: key && values.key_subject.trim(),
-        value_subject: value === null ? "" : values.value_subject.trim(),
-      };
-      const place = { topic, partition: Number(values.partition), key_hash: hash };
-      const message = { ...place, ...subjects, key, value, headers: Object.fromEntries(headers) };
-      const encoded = Object.values(subjects).filter(Boolean);
-      if (encoded.length > 0) await post("produce", { ...message, dry_run: true }, signal);
+      const place = { topic, partition: Number(values.partition), key_hash: isByHand() ? null : values.hash };
+      const message = { ...place, key, key_subject, value, value_subject, headers: Object.fromEntries(headers) };
+      const plan = await post("produce", message, signal);
+      const schemas = plan.schemas.flatMap((id, at) => (id === null ? [] : `${[key_subject, value_subject][at]} (id ${id})`));
       const all = facts([
         ["Topic", h("b", {}, topic)],
-        [
-          "Partition",
-          hash ? `Chosen by ${hash === "topic" ? "the topic's partitioner" : `the key's ${hash}`}` : values.partition,
-        ],
+        ["Partition", `${plan.partition}`],
         ["Key", shown(key, "none")],
         ["Value", value === null ? badge("warning", "tombstone") : shown(value, "empty")],
-        ["Encoded with", encoded.join(", ") || h("span.muted", {}, "no schema")],
+        ["Encoded with", shown(schemas.join(", "), "no schema")],
       ]);
       async function apply() {
-        const sent = await post("produce", message, signal);
-        const href = messageAt(topic, sent.partition, sent.offset);
-        return notice(
-          "good",
-          "Stored at ",
-          h("a", { href }, `offset ${integer(sent.offset)} of partition ${sent.partition}`),
-          ".",
-        );
+        const { offset } = await post("produce", { ...message, plan }, signal);
+        const href = messageAt(topic, plan.partition, offset);
+        return notice("good", "Stored at ", h("a", { href }, `offset ${integer(offset)} of partition ${plan.partition}`), ".");
       }
       const question = h("p", {}, "Write this message? Consumers will receive it, and it cannot be taken back.");
-      const warning = Boolean(hash && misses(hash)) && notice("warning", advice());
-      const details = [h("div.card", {}, all), headers.length > 0 && card("Headers", null, facts(headers))];
-      return { summary: [question, warning, ...details], apply };
+      return { summary: [question, h("div.card", {}, all), headers.length > 0 && card("Headers", null, facts(headers))], apply };
     }
     return { form: fields, review };
   });

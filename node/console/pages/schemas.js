@@ -151,18 +151,10 @@ function schemaCard(schema, base) {
     h("a.name", { href: `${route("schemas", subject)}?version=${version}` }, `${subject}, version ${version}`),
   ]);
   const summary = base && h("span.muted", {}, `${plural(count("added"), "line")} added, ${integer(count("removed"))} removed`);
+  const all = code(`imprint schema show --id ${schema.id}`);
+  const cut = kept.length > MAX_LINES && notice("info", `Showing the first ${integer(MAX_LINES)} lines. For all, run `, all);
   return [
     references.length > 0 && card("References", null, facts(references)),
-    card(
-      "Schema",
-      summary,
-      kept.length > MAX_LINES &&
-        notice(
-          "info",
-          `Showing the first ${integer(MAX_LINES)} lines. For all, run `,
-          code(`imprint schema show --id ${schema.id}`),
-        ),
-      h("pre.diff", { tabindex: 0 }, rows),
-    ),
+    card("Schema", summary, cut, h("pre.diff", { tabindex: 0 }, rows)),
   ];
 }

@@ -7,11 +7,11 @@ import { call, Remote } from "../api.js";
 import { asText, decode } from "../bytes.js";
 import { h } from "../dom.js";
 import { digits, epochMs, Form, localTime, OFFSET, partitionOptions, TIME } from "../form.js";
-import { plural, sentence, size } from "../format.js";
+import { integer, plural, sentence, size, UNKNOWN } from "../format.js";
 import { Search } from "../search.js";
-import { empty, inline, loaded, meter, notice, problemLines, route } from "../widgets.js";
+import { empty, inline, loaded, meter, notice, route } from "../widgets.js";
 import { messageDialog } from "./message.js";
-import { messageRow, messagesOff, messageTable } from "./messages.js";
+import { messageRow, messagesOff, messageTable, partitionNotices } from "./messages.js";
 import { topicHeading } from "./topic.js";
 
 const HOUR_MS = 3_600_000;
@@ -77,7 +77,7 @@ export function searchPage(context, topic, query) {
     };
     search?.cancel();
     const limit = Number(values.limit) * 2 ** 20;
-    search = new Search({ topic, partition: values.partition, bounds: bounds(values), filter, limit }, signal);
+    search = new Search({ topic, bounds: bounds(values), filter, limit }, signal);
   }
 
   /** @param {string[][]} partitions */
@@ -115,42 +115,34 @@ export function searchPage(context, topic, query) {
 
   /** @param {Search} search */
   function results(search) {
-    const { state, rows, progress } = search;
-    const failed = search.cursors?.filter((one) => one.problem) ?? [];
+    const { state, rows, earlier, progress, cursors = [], unsure } = search;
     const percent = Math.floor(100 * progress);
-    const bar = { role: "progressbar", "aria-label": "Searched", "aria-valuenow": percent };
+    const bar = { role: "progressbar", "aria-label": "Searched", "aria-valuenow": percent >= 0 && percent };
     const body = rows.map((row) => {
-      const open = () => (dialog = messageDialog(topic, row, signal, () => (dialog = undefined)));
+      const open = () => (dialog = messageDialog(topic, search.topicId, row, signal, () => (dialog = undefined)));
       const header = row.header && h("span.muted", {}, inline(row.header), ": ");
       return messageRow(row, open, row.excerpt && [header, ...excerpt(row.excerpt, search.query.filter)]);
     });
-    const isComplete = state === "done" && failed.length === 0;
+    const isComplete = state === "done" && progress === 1 && unsure === 0;
+    const found = `${isComplete ? "" : "At least "}${plural(earlier + rows.length, "message")} found`;
+    const order = earlier ? `${integer(earlier)} of them on earlier pages` : "oldest first";
+    const none = earlier ? "No further match" : isComplete ? "No message matches" : "No match so far";
     const header = h(
       "header.progress",
       {},
       h("b", { role: "status" }, state === "done" && !isComplete ? "Incomplete" : OUTCOMES[state]),
-      h("span", bar, meter(isComplete ? "good" : "info", progress, `${percent}%`)),
+      h("span", bar, meter(isComplete ? "good" : "info", progress, percent >= 0 ? `${percent}%` : UNKNOWN)),
       h("span.muted.grow", {}, `${plural(search.messages, "message")} searched, ${size(search.bytes)} read`),
       state === "running" && h("button", { onclick: () => search.cancel() }, "Cancel"),
-      state !== "running" && progress < 1 && h("button", { onclick: () => search.resume() }, "Continue"),
+      state !== "running" && (state !== "done" || progress < 1) && h("button", { onclick: () => search.resume() }, "Continue"),
     );
+    const footer = earlier + rows.length > 0 && h("footer", {}, h("span", {}, `${found}, ${order}`));
+    const doubt = h("b", {}, `${plural(unsure, "message")} could not be decoded or compared, and may match. `);
     return [
-      search.undecoded > 0 &&
-        notice(
-          "warning",
-          h("b", {}, `${plural(search.undecoded, "message")} could not be decoded, and only the bytes were searched. `),
-          sentence(search.undecodedWhy),
-        ),
+      unsure > 0 && notice("warning", doubt, sentence(search.unsureWhy)),
       state === "failed" && notice("bad", sentence(search.error)),
-      failed.length > 0 &&
-        notice("warning", h("b", {}, `Could not search all of ${plural(failed.length, "partition")}.`), problemLines(failed)),
-      h(
-        "div.card",
-        {},
-        header,
-        rows.length > 0 ? messageTable(body) : empty(isComplete ? "No message matches" : "No match so far"),
-        rows.length > 0 && h("footer", {}, h("span", {}, `${plural(rows.length, "message")} found, oldest first`)),
-      ),
+      ...partitionNotices(topic, cursors),
+      h("div.card", {}, header, rows.length > 0 ? messageTable(body) : empty(none), footer),
     ];
   }
   return () => [heading(), loaded(partitions, (all) => [toolbar(all), ...(search ? results(search) : [])]), dialog?.()];
@@ -187,16 +179,16 @@ function linkTo({ from, until, ...values }) {
   return new URLSearchParams(Object.entries({ ...values, from: utc(from), until: utc(until) }).filter(([, value]) => value));
 }
 
-/**
- * @param {Values} values
- * @returns {import("../search.js").Bounds}
- */
-function bounds({ range, from, until, first, last }) {
-  const offset = (/** @type {string} */ text) => (digits(text) ? BigInt(digits(text)) : undefined);
-  if (range === "offsets") return { times: {}, first: offset(first), last: offset(last) };
-  if (range === "times") return { times: { from_us: `${epochMs(from)}000`, ...(until && { until_us: `${epochMs(until)}000` }) } };
+/** @param {Values} values */
+function bounds({ partition, range, from, until, first, last }) {
   const recent = RECENT[range];
-  return { times: recent ? { from_us: `${Date.now() - recent}000` } : {} };
+  const all = {
+    partition,
+    ...(range === "offsets" && { first: digits(first), last: digits(last) }),
+    ...(range === "times" && { from_us: `${epochMs(from)}000`, until_us: until && `${epochMs(until)}000` }),
+    ...(recent && { from_us: `${Date.now() - recent}000` }),
+  };
+  return Object.fromEntries(Object.entries(all).filter(([, value]) => value));
 }
 
 /**

@@ -23,9 +23,14 @@ function stateBadge({ state }) {
   return badge(tone, text);
 }
 
-/** @param {Context} context */
-export function transactionsPage({ session, signal }) {
-  const list = new Remote(() => pages("transactions", (page) => page.transactions, signal)).follow(signal);
+/**
+ * @param {Context} context
+ * @param {string | null} topic Lists only the unfinished transactions that write to it.
+ */
+export function transactionsPage({ session, signal }, topic) {
+  const list = new Remote(() => pages("transactions", (page) => page.transactions, signal, topic ? { topic } : {})).follow(
+    signal,
+  );
   /** @type {Table<Transaction>} */
   const table = new Table(
     [
@@ -39,7 +44,7 @@ export function transactionsPage({ session, signal }) {
     ],
     (one, filter) => `${one.id} ${one.state}`.toLowerCase().includes(filter),
   );
-  const title = session.user ? "No transactional ids that you may see" : "No transactional ids yet";
+  const title = `No ${topic ? "open transactions" : "transactional ids"}${session.user ? " that you may see" : ""}`;
   const none = empty(title, "Start one with ", code("imprint produce TOPIC --transactional-id ID"));
 
   /** @param {{ items: Responses["transactions"]["transactions"], isCut: boolean }} data */
@@ -51,14 +56,14 @@ export function transactionsPage({ session, signal }) {
       card(plural(items.length, "transactional id"), table.search("Filter by id or state"), table.view(sorted, none)),
     ];
   }
-  return () => [heading("Transactions"), loaded(list, view)];
+  return () => [heading(topic ? `Open transactions in ${topic}` : "Transactions"), loaded(list, view)];
 }
 
 /**
  * @param {Context} context
  * @param {string} name
  */
-export function transactionPage({ signal }, name) {
+export function transactionPage({ session, signal }, name) {
   const transaction = new Remote(() => call("transaction", { name }, signal)).follow(signal);
   /** @type {Table<[string, Transaction["partitions"]]>} */
   const table = new Table([
@@ -68,14 +73,11 @@ export function transactionPage({ signal }, name) {
       cell: ([, some]) => h("span.name", {}, ranges(some.map((one) => one.partition).sort((a, b) => a - b))),
     },
   ]);
+  const waiting = "Committed reads of these partitions wait until the transaction ends. To end it now, run ";
+  const none = empty(session.user ? "No open partitions that you may see" : "No open partitions");
   /** @param {Transaction} data */
   const view = (data) => [
-    data.state === "OPEN" &&
-      notice(
-        "info",
-        "Committed reads of these partitions wait until the transaction ends. To end it now, run ",
-        code("imprint transaction abort ID"),
-      ),
+    data.state === "OPEN" && notice("info", waiting, code("imprint transaction abort ID")),
     stats({
       "Open for": data.open_ms === null ? UNKNOWN : duration(data.open_ms),
       Timeout: duration(data.timeout_ms),
@@ -83,7 +85,7 @@ export function transactionPage({ signal }, name) {
       Epoch: integer(data.epoch),
       Coordinator: `Node ${data.coordinator}`,
     }),
-    card("Participants", null, table.view([...Map.groupBy(data.partitions, (one) => one.topic)], empty("No open partitions"))),
+    card("Participants", null, table.view([...Map.groupBy(data.partitions, (one) => one.topic)], none)),
   ];
   return () => [heading(name, transaction.data && stateBadge(transaction.data)), loaded(transaction, view)];
 }

@@ -58,6 +58,7 @@ fn send(partition: u32, batch: Bytes) -> v1::SendRequest {
         partition,
         batch,
         expected_offset: None,
+        topic_id: 0,
     }
 }
 

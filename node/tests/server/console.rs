@@ -75,6 +75,16 @@ pub async fn post(broker: &Broker, name: &str, body: Value) -> (u16, Value) {
     (status, serde_json::from_str(&body).unwrap())
 }
 
+/// Reviews a message, and confirms it unless the review fails.
+pub async fn produce(broker: &Broker, mut message: Value) -> (u16, Value) {
+    let (status, plan) = post(broker, "produce", message.clone()).await;
+    if status != 200 {
+        return (status, plan);
+    }
+    message["plan"] = plan;
+    post(broker, "produce", message).await
+}
+
 pub async fn api(broker: &Broker, target: &str) -> (u16, Value) {
     let (status, body) = request(broker, &format!("/console/api/{target}"), OWN_HEADERS).await;
     (status, serde_json::from_str(&body).unwrap())
@@ -142,7 +152,9 @@ async fn actions_need_their_setting_a_post_and_the_same_origin() {
         let (status, body) = api(&on, action).await;
         assert_eq!(status, 200, "{body}");
     }
-    // No refused request took effect.
+    let message = body_for("/console/api/produce").unwrap();
+    assert_eq!(produce(&on, message).await.0, 200);
+    // Neither a refused request nor a review took effect.
     let ranges = on.client.admin().describe_partitions("x").await.unwrap();
     assert_eq!(ranges[0].commit_offset, 1);
 }

@@ -387,7 +387,7 @@ async fn the_console_encodes_decodes_and_searches_with_an_outside_registry() {
 
     let produce = async |value: &str, subject: &str| {
         let message = json!({ "topic": "x", "partition": 0, "key": "k", "key_subject": "x-key", "value": value, "value_subject": subject, "headers": {} });
-        post(&broker, "produce", message).await
+        crate::console::produce(&broker, message).await
     };
     let values = [
         r#"{"totals":[{"cents":9},{"cents":250}]}"#,
@@ -439,7 +439,7 @@ async fn the_console_encodes_decodes_and_searches_with_an_outside_registry() {
             expected,
             "{text}"
         );
-        assert_eq!(found["undecoded"], u64::from(field == "path"));
+        assert_eq!(found["unsure"], u64::from(field == "path"));
     }
 }
 

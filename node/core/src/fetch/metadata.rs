@@ -4,12 +4,9 @@ use super::Fetch;
 use crate::{
     CONTROLLER,
     local::LocalNode,
-    routing::lookup::{Found, partition_in},
+    routing::lookup::{Found, partition_by_id},
 };
-use imprint_node_base::{
-    failure::{Failure, Reason},
-    request::CallContext,
-};
+use imprint_node_base::{failure::Failure, request::CallContext};
 use imprint_node_state::controller::ControllerState;
 use parking_lot::Mutex;
 use std::time::Duration;
@@ -55,18 +52,11 @@ impl Fetch {
     /// catches up before it refuses.
     pub(super) async fn find(
         &self,
-        (topic, topic_id): (&str, u64),
+        topic: (&str, u64),
         partition: u32,
         context: &CallContext,
     ) -> Result<Found, Failure> {
-        let look = |state: &ControllerState| match state.topics.get(topic) {
-            Some(known) if topic_id != 0 && known.topic_id != topic_id => {
-                let id = known.topic_id;
-                let message = format!("topic {topic:?} has the id {id}, not {topic_id}");
-                Err(Failure::new(Reason::TopicNotFound, message).with_fact("topic", topic))
-            }
-            _ => partition_in(state, topic, partition),
-        };
+        let look = |state: &ControllerState| partition_by_id(state, topic, partition);
         self.router.look_up(context, look).await
     }
 }

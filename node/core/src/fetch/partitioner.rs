@@ -50,6 +50,11 @@ fn spread(topic: &TopicRecord, most: usize) -> Vec<u32> {
     Vec::from_iter((0..count as u32).rev().step_by(count.div_ceil(most).max(1)))
 }
 
+/// For one step that the node takes on behalf of a request.
+fn step(context: &CallContext) -> CallContext {
+    CallContext::node(WITHIN.min(context.left() / 2))
+}
+
 fn settled(topic: &TopicRecord) -> Option<Partitioner> {
     Partitioner::named(topic.partitioner()?)
 }
@@ -83,15 +88,28 @@ impl Fetch {
         }
     }
 
-    async fn choose_partitioner(
+    /// What [`Self::settle_partitioner`] would return now. It records nothing.
+    pub async fn expected_partitioner(
         &self,
         topic: &TopicRecord,
         context: &CallContext,
     ) -> Result<Partitioner, Failure> {
+        match self.known_partitioner(topic) {
+            Some(known) => Ok(known),
+            None if topic.partitions.len() < 2 => Ok(Partitioner::OfTopic),
+            None => Ok(Box::pin(self.fitting_partitioner(topic, context)).await?.0),
+        }
+    }
+
+    /// The hash that fits the stored keys, and whether the keys that could not be read may yet show another.
+    async fn fitting_partitioner(
+        &self,
+        topic: &TopicRecord,
+        context: &CallContext,
+    ) -> Result<(Partitioner, bool), Failure> {
         let access = &self.node.access;
         access.check(context, &[(Right::Write, Resource::Topic(&topic.name))])?;
-        let step = || CallContext::node(WITHIN.min(context.left() / 2));
-        let (sample, is_whole) = self.stored_keys(topic, &step()).await?;
+        let (sample, is_whole) = self.stored_keys(topic, &step(context)).await?;
         let settings = TopicSettings::of(&topic.settings);
         let is_older = settings.partitioner == Partitioning::AutoXxh3;
         let found = sample.placed_by(preferred(topic));
@@ -103,12 +121,23 @@ impl Fetch {
                 suggest("topic alter").arg(&topic.name).flag("--set", "partitioner=murmur2").switch("--move-keys")
             )));
         }
-        let chosen = found.unwrap_or(preferred(topic));
-        // A mirror follows its source's choice, and the keys that could not be read may yet tell.
+        Ok((
+            found.unwrap_or(preferred(topic)),
+            found.is_none() && !is_whole,
+        ))
+    }
+
+    async fn choose_partitioner(
+        &self,
+        topic: &TopicRecord,
+        context: &CallContext,
+    ) -> Result<Partitioner, Failure> {
+        let (chosen, is_tentative) = self.fitting_partitioner(topic, context).await?;
+        // A mirror follows its source's choice.
         let state = self.node.controller();
         if state.sections.mirrors.check_writable(topic).is_err()
             || state.sections.restore.is_filling(topic)
-            || (found.is_none() && !is_whole)
+            || is_tentative
         {
             return Ok(chosen);
         }
@@ -118,7 +147,7 @@ impl Fetch {
             partitioner: chosen.name().to_owned(),
         };
         // Writes go on without a controller. Their keys then show the choice to whoever asks next.
-        let recorded = self.control.mutate(settle, &step()).await.ok();
+        let recorded = self.control.mutate(settle, &step(context)).await.ok();
         let recorded = recorded.and_then(|name| Partitioner::named(str::from_utf8(&name).ok()?));
         Ok(recorded.unwrap_or(chosen))
     }
@@ -182,7 +211,7 @@ impl Fetch {
     /// Checks topics for [`WITHIN`], and names all that the caller may see and whose keys arrived by two hashes at their last check.
     pub async fn mixed_keys_warning(&self, context: &CallContext) -> Option<String> {
         let state = self.node.controller();
-        let reading = &CallContext::node(WITHIN.min(context.left() / 2));
+        let reading = &step(context);
         let mut topics = Vec::from_iter(state.topics.values().filter(|one| !one.is_internal()));
         let last = self.key_checks.lock().last_topic.clone();
         let (before, after) = topics.split_at(topics.partition_point(|topic| topic.name <= last));

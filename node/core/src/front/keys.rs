@@ -18,6 +18,9 @@ impl Core {
         let topic = self.admin.find_topic(&request, context).await?;
         let partitioner = match request.settle_partitioner {
             true => self.fetch.settle_partitioner(&topic, context).await?,
+            false if request.preview_partitioner => {
+                self.fetch.expected_partitioner(&topic, context).await?
+            }
             false => {
                 let known = self.fetch.known_partitioner(&topic);
                 known.unwrap_or(Partitioner::OfTopic)

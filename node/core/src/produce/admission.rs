@@ -6,7 +6,7 @@
 use super::Produce;
 use crate::{
     batch_size::SizeLimit,
-    routing::lookup::{Found, partition_in},
+    routing::lookup::{Found, partition_by_id},
 };
 use bytes::Bytes;
 use imprint_client::group::is_dead_letter_header;
@@ -29,14 +29,14 @@ impl Produce {
     pub(super) async fn find_for(
         &self,
         batch: &Bytes,
-        topic: &str,
+        topic: (&str, u64),
         partition: u32,
         context: &CallContext,
     ) -> Result<(Found, BatchLimits), Failure> {
         let sizes = self.node.batch_sizes();
         self.check_size(batch, sizes.ceiling)?;
         let look = |state: &ControllerState| {
-            let found = partition_in(state, topic, partition)?;
+            let found = partition_by_id(state, topic, partition)?;
             let limit = sizes.of_topic(&TopicSettings::of(&found.topic.settings));
             let limit = self.check_size(batch, limit)?;
             Ok((found, self.node.batch_limits_up_to(limit.bytes)))

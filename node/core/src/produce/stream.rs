@@ -214,7 +214,7 @@ impl Reader {
         let name = &opened.topic.name;
         let (found, limits) = self
             .produce
-            .find_for(&request.batch, name, opened.index, &context)
+            .find_for(&request.batch, (name.as_str(), 0), opened.index, &context)
             .await?;
         if found.group() != opened.group() {
             let message = format!("topic {name:?} was re-created: open a new stream");
@@ -283,6 +283,7 @@ impl Reader {
             partition: found.index,
             batch: request.batch,
             expected_offset: request.expected_offset,
+            topic_id: 0,
         };
         let stored = self.produce.send(request, &context).await?;
         self.tell(InFlight::Stored(stored, place));

@@ -45,6 +45,7 @@ impl Produce {
             partition,
             batch,
             expected_offset: None,
+            topic_id: 0,
         };
         let mut response = self.send(request, context).await?;
         response.partition = Some(partition);

@@ -37,8 +37,9 @@ impl Produce {
         self.node.check_not_stopping()?;
         check_not_internal(&request.topic)?;
         self.node.check_formed()?;
+        let topic = (request.topic.as_str(), request.topic_id);
         let (found, limits) = self
-            .find_for(&request.batch, &request.topic, request.partition, context)
+            .find_for(&request.batch, topic, request.partition, context)
             .await?;
         let wanted = wanted(&found, request.batch.len() as u64, context);
         let permit = Arc::new(self.budgets.take(wanted)?);

@@ -51,6 +51,23 @@ pub fn partition_in(
     })
 }
 
+/// As [`partition_in`], for the topic with this name and id. The id 0 stands for any.
+pub(crate) fn partition_by_id(
+    state: &ControllerState,
+    (topic, topic_id): (&str, u64),
+    partition: u32,
+) -> Result<Found, Failure> {
+    match state.topics.get(topic) {
+        Some(known) if topic_id != 0 && known.topic_id != topic_id => {
+            let id = known.topic_id;
+            let message =
+                format!("topic {topic:?} was re-created: it has the id {id}, not {topic_id}");
+            Err(Failure::new(Reason::TopicNotFound, message).with_fact("topic", topic))
+        }
+        _ => partition_in(state, topic, partition),
+    }
+}
+
 impl Router {
     /// Applies `look` to the controller's state. After a failure, catches up and tries once more, since this node may lag.
     pub(crate) async fn look_up<T>(

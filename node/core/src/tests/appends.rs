@@ -218,6 +218,23 @@ async fn an_expected_offset_is_compared() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_send_by_topic_id_never_reaches_a_later_topic_of_the_name() {
+    let cluster = with_topic().await;
+    let core = cluster.core(1);
+    let topic_id = cluster.core(2).controller().topics["t"].topic_id;
+    let by_id = || v1::SendRequest {
+        topic_id,
+        ..send(batch(1))
+    };
+    core.call(by_id(), &context()).await.expect("stored");
+    recreate(&cluster, 3).await;
+    let failure = core.call(by_id(), &context()).await.expect_err("gone");
+    assert_eq!(failure.reason, Reason::TopicNotFound);
+    let stored = core.call(send(batch(1)), &context()).await;
+    assert_eq!(stored.expect("stored").base_offset, 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_moved_leader_is_followed() {
     let cluster = with_topic().await;
     cluster.group(1).set_leader(Some(3));

@@ -42,17 +42,11 @@ pub(super) fn attach(bytes: &mut Value, decoded: &Result<Decoded, String>, limit
     }
 }
 
-/// A key or value that names a schema, copied out of its batch.
-struct Copied {
-    part: Part,
-    data: Vec<u8>,
-    header: Option<Vec<u8>>,
-}
+/// A key or value that names a schema, with its schema header, copied out of its batch.
+type Copied = (Part, Vec<u8>, Option<Vec<u8>>);
 
-impl Copied {
-    fn framed(&self) -> Option<Framed<'_>> {
-        Framed::of(&self.data, self.header.as_deref())
-    }
+fn framed((part, data, header): &Copied) -> Option<(Part, Framed<'_>)> {
+    Some((*part, Framed::of(data, header.as_deref())?))
 }
 
 /// A message for a response, with its parts that are yet to be decoded.
@@ -64,18 +58,11 @@ pub(super) struct Undecoded {
 
 impl Undecoded {
     pub fn new(record: &Record<'_>, message: Value) -> Self {
-        let framed = Part::BOTH
-            .into_iter()
-            .filter(|part| part.framed_in(record).is_some());
-        let parts = framed.filter_map(|part| {
-            let (data, header) = part.bytes_in(record)?;
+        let parts = Part::BOTH.into_iter().filter_map(|part| {
+            let (data, header) = part.framed_in(record).and(part.bytes_in(record))?;
             // What is left of a larger one is still refused for its size.
             let data = data[..data.len().min(2 * MAX_RECORD_BYTES)].to_vec();
-            Some(Copied {
-                part,
-                data,
-                header: header.map(Vec::from),
-            })
+            Some((part, data, header.map(Vec::from)))
         });
         Self {
             offset: record.offset,
@@ -92,32 +79,24 @@ pub(super) async fn finish(
     limits: [usize; 2],
     context: &CallContext,
 ) -> Result<Vec<Value>, Failure> {
-    let tags = Vec::from_iter(
-        all.iter()
-            .flat_map(|one| &one.parts)
-            .filter_map(Copied::framed)
-            .map(|framed| framed.tag),
-    );
-    let (mut known, bytes) = (
-        CodecCache::default(),
-        if tags.is_empty() { 0 } else { u64::MAX },
-    );
+    let mut tags = Vec::new();
+    for one in &all {
+        tags.extend(one.parts.iter().filter_map(framed).map(|(_, it)| it.tag));
+    }
+    let bytes = if tags.is_empty() { 0 } else { u64::MAX };
+    let mut known = CodecCache::default();
     load(core, &mut known, tags, context).await;
     let until = Instant::now() + DECODE_TIME;
-    let decode = move |Undecoded {
-                           mut message, parts, ..
-                       }| {
-        for (part, framed) in parts
-            .iter()
-            .filter_map(|one| Some((one.part, one.framed()?)))
-        {
+    let decode = move |mut one: Undecoded| {
+        for (part, framed) in one.parts.iter().filter_map(framed) {
             let decoded = match Instant::now() < until {
                 true => known.decode(framed),
                 false => Err("the other messages took too long; open it to decode it".to_owned()),
             };
-            attach(&mut message[part.name()], &decoded, limits[part as usize]);
+            let limit = limits[part as usize];
+            attach(&mut one.message[part.name()], &decoded, limit);
         }
-        message
+        one.message
     };
     core.node
         .compute(bytes, move || all.into_iter().map(decode).collect())

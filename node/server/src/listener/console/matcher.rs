@@ -8,10 +8,11 @@ use super::{
 use crate::{
     failure::Failure,
     schema_codecs::{Part, Parts},
-    support::scalars::scalar_text,
+    support::{decimal, scalars::scalar_text},
 };
 use imprint_client::{KEY_HEADER, Record};
 use imprint_proto::kafka::EXTRA_HEADER;
+use imprint_schemas::MAX_RECORD_BYTES;
 use memchr::memmem::Finder;
 use serde::Deserialize;
 use serde_json::Value;
@@ -54,9 +55,13 @@ enum Field {
 #[derive(Clone, Copy, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Side {
-    Above,
-    Below,
+    Above = Ordering::Greater as isize,
+    Below = Ordering::Less as isize,
 }
+
+/// The name of the header or field that matched, and an excerpt. Either may be null.
+type Found = (Value, Value);
+type Doubt<'a, 'b> = &'a mut Option<&'b str>;
 
 /// Takes time in proportion to the bytes that it passes over, whatever the text.
 pub(super) struct Matcher {
@@ -66,14 +71,17 @@ pub(super) struct Matcher {
 
 impl Matcher {
     pub fn new(filter: Filter) -> Result<Self, Failure> {
-        let bytes = filter
-            .text
-            .len()
-            .max(filter.header.len())
-            .max(filter.path.len());
+        let bytes = filter.text.len().max(filter.header.len());
+        let bytes = bytes.max(filter.path.len());
         if bytes > MAX_TEXT_BYTES {
+            let message =
+                format!("the search text has {bytes} bytes; the limit is {MAX_TEXT_BYTES}");
+            return Err(invalid(message));
+        }
+        let bound = filter.text.trim();
+        if filter.side.is_some() && !is_time(bound) && decimal::compare(bound, "0").is_none() {
             return Err(invalid(format!(
-                "the search text has {bytes} bytes; the limit is {MAX_TEXT_BYTES}"
+                "{bound:?} is neither a number such as 1000.5 nor a time such as 2025-01-31T23:59"
             )));
         }
         let finder = Finder::new(&filter.folded(filter.text.as_bytes())).into_owned();
@@ -97,146 +105,142 @@ impl Matcher {
         }
     }
 
-    /// If the record matches, its preview with the part of the value or the header that does.
-    pub fn preview(&self, record: &Record<'_>, parts: &Parts) -> Option<Value> {
+    /// If the record matches, its preview with the part of the value or the header that does. `doubt` gets the reason why a
+    /// field could not be compared.
+    pub fn preview(&self, record: &Record<'_>, parts: &Parts, doubt: Doubt) -> Option<Value> {
         // A decoded string is searched without its quotes.
         let text_of = |part: Part| {
             let json = &parts[part as usize].as_ref()?.as_ref().ok()?.json;
-            Some(
-                serde_json::from_str(json).map_or(Cow::from(json.as_bytes()), |text: String| {
-                    text.into_bytes().into()
-                }),
-            )
+            let text = serde_json::from_str::<String>(json).map(String::into_bytes);
+            Some(text.map_or(Cow::from(json.as_bytes()), Cow::from))
         };
-        let (key, value) = (
-            text_of(Part::Key).or(record.key().map(Cow::from)),
-            text_of(Part::Value).unwrap_or(record.payload().into()),
-        );
-        let is_in_key = match self.filter.field {
-            Field::Tombstone => {
-                record.is_tombstone() && self.find(&key.unwrap_or_default()).is_some()
-            }
-            _ => self.looks_at(Part::Key) && key.is_some_and(|key| self.find(&key).is_some()),
-        };
-        let (label, excerpt) = match is_in_key {
-            true => (None, None),
-            false => self
-                .in_value(record, &value)
-                .or_else(|| self.in_header(record))
-                .map(|(label, excerpt)| (label, Some(excerpt)))?,
-        };
+        let key = text_of(Part::Key).or(record.key().map(Cow::from));
+        let value = text_of(Part::Value).unwrap_or(record.payload().into());
+        let in_key = |key: &[u8]| self.find(key).map(|_| (Value::Null, Value::Null));
+        let (label, excerpt) = match self.filter.field {
+            Field::Tombstone if record.is_tombstone() => in_key(key.as_deref().unwrap_or_default()),
+            Field::Tombstone => None,
+            Field::Path => self.in_field(&value, doubt),
+            _ => (key
+                .as_deref()
+                .filter(|_| self.looks_at(Part::Key))
+                .and_then(in_key))
+            .or_else(|| self.in_value(record, &value))
+            .or_else(|| self.in_header(record)),
+        }?;
         let mut preview = message(record, PREVIEW_BYTES, PREVIEW_BYTES);
-        for (name, value) in [("header", label), ("excerpt", excerpt)] {
-            value.into_iter().for_each(|value| preview[name] = value);
-        }
+        (preview["header"], preview["excerpt"]) = (label, excerpt);
         for (part, decoded) in Part::BOTH.into_iter().zip(parts) {
-            decoded
-                .iter()
-                .for_each(|decoded| attach(&mut preview[part.name()], decoded, PREVIEW_BYTES));
+            if let Some(decoded) = decoded {
+                attach(&mut preview[part.name()], decoded, PREVIEW_BYTES);
+            }
         }
         Some(preview)
     }
 
-    /// The name of what matched, and an excerpt.
-    fn in_value(&self, record: &Record<'_>, value: &[u8]) -> Option<(Option<Value>, Value)> {
-        if !self.looks_at(Part::Value) || record.is_tombstone() {
+    fn in_value(&self, record: &Record<'_>, value: &[u8]) -> Option<Found> {
+        let is_searched = self.looks_at(Part::Value) && !record.is_tombstone();
+        let at = is_searched.then_some(value).and_then(|it| self.find(it))?;
+        Some((Value::Null, excerpt(value, at)))
+    }
+
+    fn in_field(&self, value: &[u8], doubt: Doubt) -> Option<Found> {
+        // Its tree takes tens of times its size.
+        if value.len() > MAX_RECORD_BYTES {
+            *doubt = Some("the value is too large to read its fields");
             return None;
         }
-        if self.filter.field != Field::Path {
-            return Some((None, excerpt(value, self.find(value)?)));
-        }
-        // Its tree takes tens of times its size.
-        let parsed = serde_json::from_slice(
-            Some(value).filter(|value| value.len() <= imprint_schemas::MAX_RECORD_BYTES)?,
-        )
-        .ok()?;
-        let found = self.at_path(&parsed, &self.filter.path)?;
-        Some((Some(cut(self.filter.path.as_bytes(), PREVIEW_BYTES)), found))
+        let (parsed, path) = (serde_json::from_slice(value).ok()?, &self.filter.path);
+        let found = self.at_path(&parsed, path, doubt)?;
+        Some((cut(path.as_bytes(), PREVIEW_BYTES), found))
     }
 
     /// Any item of an array may match. A name may have dots itself, as the branch of an Avro union does.
-    fn at_path(&self, value: &Value, path: &str) -> Option<Value> {
+    fn at_path(&self, value: &Value, path: &str, doubt: Doubt) -> Option<Value> {
         match value {
-            Value::Array(items) => items.iter().find_map(|item| self.at_path(item, path)),
-            Value::Object(fields) if !path.is_empty() => fields.iter().find_map(|(name, inner)| {
+            Value::Array(all) => all.iter().find_map(|one| self.at_path(one, path, doubt)),
+            _ if path.is_empty() => self.compare(value, doubt),
+            Value::Object(fields) => fields.iter().find_map(|(name, inner)| {
                 let rest = path.strip_prefix(name.as_str())?;
-                self.at_path(
-                    inner,
-                    rest.strip_prefix('.').or(rest.is_empty().then_some(""))?,
-                )
+                let rest = rest.strip_prefix('.').or(rest.is_empty().then_some(""))?;
+                self.at_path(inner, rest, doubt)
             }),
-            _ if !path.is_empty() => None,
-            _ => {
-                let text = value
-                    .as_str()
-                    .map_or_else(|| value.to_string(), str::to_owned);
-                let at = match self.filter.side {
-                    Some(_) if !(value.is_number() || value.is_string()) => return None,
-                    Some(Side::Above) => order(&text, &self.filter.text)?.is_gt().then_some(0)?,
-                    Some(Side::Below) => order(&text, &self.filter.text)?.is_lt().then_some(0)?,
-                    None => self.find(text.as_bytes())?,
-                };
-                Some(excerpt(text.as_bytes(), at))
-            }
+            _ => None,
         }
     }
 
-    fn in_header(&self, record: &Record<'_>) -> Option<(Option<Value>, Value)> {
+    /// Strings compare as numbers too, since JSON has decimals and 64-bit integers as strings.
+    fn compare(&self, field: &Value, doubt: Doubt) -> Option<Value> {
+        let wanted = self.filter.text.trim();
+        let text = field.as_str().map_or_else(|| field.to_string(), Into::into);
+        let order = match (field.as_f64(), wanted.parse::<f64>()) {
+            // Parsing has rounded the field.
+            (Some(number), Ok(wanted)) if field.is_f64() => number.partial_cmp(&wanted),
+            _ => decimal::compare(&text, wanted),
+        };
+        let by_time = (is_time(&text) && is_time(wanted)).then(|| text.as_str().cmp(wanted));
+        let at = match (self.filter.side, order.or(by_time)) {
+            (Some(side), Some(order)) => (order as i8 == side as i8).then_some(0),
+            (None, Some(Ordering::Equal)) => Some(0),
+            (None, None) if !(field.is_number() && self.filter.whole) => self.find(text.as_bytes()),
+            (None, Some(_)) => self.find(text.as_bytes()),
+            (_, None) if field.is_null() => None,
+            (_, None) => {
+                *doubt = Some("the field and the text are not both numbers, or both times");
+                None
+            }
+        };
+        Some(excerpt(text.as_bytes(), at?))
+    }
+
+    fn in_header(&self, record: &Record<'_>) -> Option<Found> {
         if ![Field::Any, Field::Header].contains(&self.filter.field) {
             return None;
         }
         let wanted = self.filter.header.as_bytes();
+        let internal = [KEY_HEADER, EXTRA_HEADER].map(str::as_bytes);
         let mut headers = record.typed_headers().filter(|header| {
-            let is_internal = [KEY_HEADER, EXTRA_HEADER]
-                .map(str::as_bytes)
-                .contains(&header.key);
-            !is_internal && (wanted.is_empty() || header.key == wanted)
+            !internal.contains(&header.key) && (wanted.is_empty() || header.key == wanted)
         });
         headers.find_map(|header| {
             let text = scalar_text(header.value_kind, header.value);
             let value = text.as_ref().map_or(header.value, String::as_bytes);
-            Some((
-                Some(cut(header.key, PREVIEW_BYTES)),
-                excerpt(value, self.find(value)?),
-            ))
+            let order = || decimal::compare(text.as_deref()?, self.filter.text.trim());
+            let at = self.find(value).or_else(|| order()?.is_eq().then_some(0))?;
+            Some((cut(header.key, PREVIEW_BYTES), excerpt(value, at)))
         })
     }
 }
 
-/// As numbers if the limit is one, since JSON has decimals and 64-bit integers as strings. Otherwise as text, which suits dates.
-fn order(text: &str, limit: &str) -> Option<Ordering> {
-    if let (Ok(number), Ok(limit)) = (text.parse::<i128>(), limit.trim().parse()) {
-        return Some(number.cmp(&limit));
-    }
-    match limit.trim().parse() {
-        Ok(limit) => text.parse::<f64>().ok()?.partial_cmp(&limit),
-        Err(_) => Some(text.cmp(limit)),
-    }
+/// Whether it starts as a date or a time of ISO 8601, which sort as text.
+fn is_time(text: &str) -> bool {
+    let bytes = text.as_bytes();
+    matches!(
+        bytes,
+        [b'0'..=b'9', _, _, _, b'-', ..] | [b'0'..=b'9', _, b':', ..]
+    )
 }
 
 impl Filter {
     fn folded<'a>(&self, bytes: &'a [u8]) -> Cow<'a, [u8]> {
+        let lower = || String::from_utf8_lossy(bytes).to_lowercase();
         match self.ignore_case {
-            true => String::from_utf8_lossy(bytes)
-                .to_lowercase()
-                .into_bytes()
-                .into(),
+            true => lower().into_bytes().into(),
             false => bytes.into(),
         }
     }
 }
 
 fn excerpt(bytes: &[u8], at: usize) -> Value {
-    let start = at.min(bytes.len()).saturating_sub(LEAD_BYTES);
-    let continuations = bytes[start..]
-        .iter()
-        .take(3)
-        .take_while(|byte| **byte >> 6 == 0b10);
-    let start = if start == 0 {
-        0
-    } else {
-        start + continuations.count()
-    };
+    let mut start = at.min(bytes.len()).saturating_sub(LEAD_BYTES);
+    if start > 0 {
+        let is_continuation = |byte: &&u8| **byte >> 6 == 0b10;
+        start += bytes[start..]
+            .iter()
+            .take(3)
+            .take_while(is_continuation)
+            .count();
+    }
     let mut excerpt = cut(&bytes[start..], PREVIEW_BYTES);
     excerpt["skipped"] = start.into();
     excerpt

@@ -44,29 +44,23 @@ pub(super) fn is_enabled(core: &Core) -> bool {
     core.node.settings.get(keys::CONSOLE_MESSAGES)
 }
 
-/// Returns the topic's partition count.
+/// The topic that has this name now, if the user may read its messages.
 pub(super) async fn admit(
     core: &Core,
-    topic: &str,
+    name: &str,
     context: &CallContext,
-) -> Result<usize, Failure> {
+) -> Result<v1::Topic, Failure> {
     if !is_enabled(core) {
         return Err(forbidden(
             "message browsing is off on this node: see the setting console.messages",
         ));
     }
-    core.authorize(context, Right::Read, Resource::Topic(topic))?;
-    let name = topic.to_owned();
-    let found = core
-        .call(
-            v1::GetTopicRequest {
-                name,
-                ..Default::default()
-            },
-            context,
-        )
-        .await?;
-    Ok(found.topic.map_or(0, |topic| topic.partitions.len()))
+    core.authorize(context, Right::Read, Resource::Topic(name))?;
+    let request = v1::GetTopicRequest {
+        name: name.to_owned(),
+        ..Default::default()
+    };
+    Ok(core.call(request, context).await?.topic.unwrap_or_default())
 }
 
 #[derive(Deserialize)]
@@ -101,31 +95,24 @@ impl Read {
     }
 }
 
+/// The result has the id of the topic that was read, since a name can come back.
 pub(super) async fn list(
     core: &Core,
     query: ListQuery,
     context: &CallContext,
 ) -> Result<Value, Failure> {
-    let partitions = admit(core, &query.topic, context).await?;
-    let mut reads = Vec::new();
-    for text in query.reads.split_terminator(',') {
-        let malformed = || {
-            invalid(format!(
-                "the read \"{text:.64}\" is not PARTITION:FROM[:UNTIL]"
-            ))
-        };
-        reads.push(Read::parse(text).ok_or_else(malformed)?);
-    }
+    let topic = admit(core, &query.topic, context).await?;
+    let reads: Option<Vec<_>> = query.reads.split_terminator(',').map(Read::parse).collect();
+    let reads = reads.ok_or_else(|| invalid("a read is not PARTITION:FROM[:UNTIL]".to_owned()))?;
     let count = reads.len();
     if count > MAX_READS {
-        return Err(invalid(format!(
-            "the request has {count} reads; the limit is {MAX_READS}"
-        )));
+        let message = format!("the request has {count} reads; the limit is {MAX_READS}");
+        return Err(invalid(message));
     }
     let context = super::within(READ_TIMEOUT, context);
     let scans: Vec<_> = reads
         .iter()
-        .map(|read| scan(core, &query.topic, read, MAX_SCAN_BYTES / count, &context))
+        .map(|read| scan(core, &topic, read, MAX_SCAN_BYTES / count, &context))
         .collect();
     let (mut results, mut counts, mut all) = (Vec::new(), Vec::new(), Vec::new());
     for result in join_all(scans).await {
@@ -135,31 +122,28 @@ pub(super) async fn list(
         counts.push(previews.len());
         all.extend(previews);
     }
-    let mut all = decode::finish(core, all, [PREVIEW_BYTES; 2], &context)
-        .await?
-        .into_iter();
-    for (result, count) in results
-        .iter_mut()
-        .zip(counts)
-        .filter(|(result, _)| result.get("error").is_none())
-    {
-        result["messages"] = all.by_ref().take(count).collect();
+    let mut all = decode::finish(core, all, [PREVIEW_BYTES; 2], &context).await?;
+    for (result, count) in results.iter_mut().zip(counts) {
+        result["messages"] = all.drain(..count).collect();
     }
-    Ok(json!({ "partitions": partitions, "reads": results }))
+    let (topic_id, partitions) = (topic.topic_id.to_string(), topic.partitions.len());
+    Ok(json!({ "topic_id": topic_id, "partitions": partitions, "reads": results }))
 }
 
 /// The previews are of every visible message between the result's offsets `from` and `next`.
 async fn scan(
     core: &Core,
-    topic: &str,
+    topic: &v1::Topic,
     read: &Read,
     mut budget: usize,
     context: &CallContext,
 ) -> Result<(Value, VecDeque<Undecoded>), Failure> {
-    let mut polled = poll(core, topic, read.partition, read.from, POLL_BYTES, context).await?;
-    let mut from = polled.head.position_offset;
+    let request = poll_request(&topic.name, topic.topic_id, read.partition);
+    let (mut at, mut first) = (read.from, None);
     let mut previews = VecDeque::<Undecoded>::new();
     loop {
+        let polled = poll(core, &request, at, context).await?;
+        let from: &mut u64 = first.get_or_insert(polled.head.position_offset);
         let head = &polled.head;
         let end = head.stable_offset.unwrap_or(head.commit_offset);
         let until = read.until.unwrap_or(u64::MAX);
@@ -182,14 +166,10 @@ async fn scan(
                     next = record.offset;
                     break;
                 }
-                from = previews
-                    .pop_front()
-                    .map_or(from, |dropped| dropped.offset + 1);
+                *from = previews.pop_front().map_or(*from, |old| old.offset + 1);
             }
-            previews.push_back(Undecoded::new(
-                &record,
-                message(&record, PREVIEW_BYTES, PREVIEW_BYTES),
-            ));
+            let preview = message(&record, PREVIEW_BYTES, PREVIEW_BYTES);
+            previews.push_back(Undecoded::new(&record, preview));
         }
         let bytes: usize = polled.batches.iter().map(|piece| piece.len()).sum();
         budget = budget.saturating_sub(bytes);
@@ -209,23 +189,15 @@ async fn scan(
             });
             return Ok((result, previews));
         }
-        // The next poll may wait for this one's share of the read budget.
-        drop((batches, polled));
-        polled = poll(
-            core,
-            topic,
-            read.partition,
-            At::Offset(next),
-            POLL_BYTES,
-            context,
-        )
-        .await?;
+        at = At::Offset(next);
     }
 }
 
 #[derive(Deserialize)]
 pub(super) struct GetQuery {
     topic: String,
+    #[serde(default)]
+    topic_id: u64,
     partition: u32,
     offset: u64,
 }
@@ -235,31 +207,15 @@ pub(super) async fn get(
     query: GetQuery,
     context: &CallContext,
 ) -> Result<Value, Failure> {
-    let GetQuery {
-        topic,
-        partition,
-        offset,
-    } = query;
+    let (topic, partition, offset) = (query.topic, query.partition, query.offset);
     admit(core, &topic, context).await?;
     // Over the quota, the poll would return nothing.
     let within_quota = core.node.access.wait_for_quota(context, Direction::Read);
-    if tokio::time::timeout(context.left() / 2, within_quota)
-        .await
-        .is_err()
-    {
-        return Err(
-            Subreason::QuotaExceeded.failure("you are over your read quota: try again later")
-        );
-    }
-    let polled = poll(
-        core,
-        &topic,
-        partition,
-        At::Offset(offset),
-        POLL_BYTES,
-        context,
-    )
-    .await?;
+    let over = "you are over your read quota: try again later";
+    let waited = tokio::time::timeout(context.left() / 2, within_quota).await;
+    waited.map_err(|_| Subreason::QuotaExceeded.failure(over))?;
+    let request = poll_request(&topic, query.topic_id, partition);
+    let polled = poll(core, &request, At::Offset(offset), context).await?;
     let batches = visible(&polled)?;
     let mut records = batches.iter().flat_map(records_of);
     let Some(record) = records.find(|record| record.offset == offset) else {
@@ -285,33 +241,33 @@ pub(super) async fn get(
     detail["header_count"] = headers().count().into();
     detail["producer_time_us"] = record.origin_timestamp_us.into();
     let all = vec![Undecoded::new(&record, detail)];
-    Ok(
-        decode::finish(core, all, [FIELD_BYTES, VALUE_BYTES], context)
-            .await?
-            .pop()
-            .unwrap_or_default(),
-    )
+    let mut all = decode::finish(core, all, [FIELD_BYTES, VALUE_BYTES], context).await?;
+    Ok(all.pop().unwrap_or_default())
 }
 
-/// A committed read. An offset that was trimmed stands for the log's start.
+/// A committed read, which fails once the name belongs to a topic with another id.
+pub(super) fn poll_request(topic: &str, topic_id: u64, partition: u32) -> v1::PollRequest {
+    v1::PollRequest {
+        topic: topic.to_owned(),
+        topic_id,
+        partition,
+        max_bytes: POLL_BYTES,
+        isolation: v1::Isolation::Committed.into(),
+        gaps: true,
+        ..v1::PollRequest::default()
+    }
+}
+
+/// An offset that was trimmed stands for the log's start.
 pub(super) async fn poll(
     core: &Core,
-    topic: &str,
-    partition: u32,
+    request: &v1::PollRequest,
     mut at: At,
-    max_bytes: u32,
     context: &CallContext,
 ) -> Result<Polled, Failure> {
     loop {
-        let request = v1::PollRequest {
-            topic: topic.to_owned(),
-            partition,
-            position: Some(v1::Position { at: Some(at) }),
-            max_bytes,
-            isolation: v1::Isolation::Committed.into(),
-            gaps: true,
-            ..v1::PollRequest::default()
-        };
+        let mut request = request.clone();
+        request.position = Some(v1::Position { at: Some(at) });
         let result = Box::pin(core.poll_for_client(request, context)).await;
         match (at, result.as_ref().err().and_then(|failure| failure.range)) {
             (At::Offset(offset), Some((start, _))) if offset < start => at = At::First(true),

@@ -1,9 +1,11 @@
 //! The action that writes one message, as text or encoded with a subject's schema.
+//!
+//! A request without a plan is a review: it writes nothing, and returns the plan. One with a plan writes, if that still holds.
 
-use super::{Named, actions::act};
+use super::{Named, actions::act, invalid};
 use crate::{
     access::{Resource, Right},
-    failure::Failure,
+    failure::{Failure, Subreason},
     request::CallContext,
     schema_codecs::{Part, request_for_latest},
 };
@@ -20,7 +22,6 @@ pub(super) struct NewMessage {
     /// Unless a hash of the key chooses it.
     partition: u32,
     /// A name in `Partitioner::NAMED`, or `topic` for the topic's partitioner.
-    #[serde(default)]
     key_hash: Option<String>,
     key: String,
     /// Null for a tombstone.
@@ -31,12 +32,18 @@ pub(super) struct NewMessage {
     key_subject: String,
     #[serde(default)]
     value_subject: String,
-    /// Only encode it.
-    #[serde(default)]
-    dry_run: bool,
+    plan: Option<Plan>,
 }
 
-/// The hash and the subjects that the form for a new message preselects.
+#[derive(Deserialize)]
+struct Plan {
+    topic_id: String,
+    partition: u32,
+    /// The ids for the key and the value.
+    schemas: [Option<u32>; 2],
+}
+
+/// What the form for a new message offers and preselects.
 pub(super) async fn defaults(
     core: &Core,
     topic: Named,
@@ -48,40 +55,62 @@ pub(super) async fn defaults(
         ..Default::default()
     };
     let reply = core.call(request, context).await?;
-    let partitioner = reply.topic.unwrap_or_default().partitioner;
-    let mut found = json!({ "key_hash": reply.key_hash, "partitioner": partitioner });
-    let context = &super::within(super::messages::READ_TIMEOUT, context);
+    let partitions = reply.topic.unwrap_or_default().partitions.len();
+    let mut found = json!({ "key_hash": reply.key_hash, "partitions": partitions });
     for part in Part::BOTH {
         let subject = format!("{}-{}", topic.name, part.name());
-        let exists = core.may(context, Right::Read, Resource::Subject(&subject))
-            && core
-                .schemas
-                .codec(request_for_latest(&subject), context)
-                .await
-                .is_ok();
-        found[format!("{}_subject", part.name())] =
-            if exists { subject } else { String::new() }.into();
+        let codec = core.schemas.codec(request_for_latest(&subject), context);
+        // After any other failure the subject may exist. It is preselected, so that the review fails instead of leaving it out.
+        if codec.await.err().and_then(|it| it.subreason()) != Some(Subreason::SchemaNotFound) {
+            found[format!("{}_subject", part.name())] = subject.into();
+        }
     }
     Ok(found)
 }
 
+/// The bytes of the key or the value, and the id of their schema.
 async fn encoded(
     core: &Core,
     part: Part,
-    subject: &str,
-    text: String,
+    new: &NewMessage,
     context: &CallContext,
-) -> Result<Vec<u8>, Failure> {
+) -> Result<(Vec<u8>, Option<u32>), Failure> {
+    let (text, subject) = match (part, &new.value) {
+        (Part::Key, _) if !new.key.is_empty() => (new.key.clone(), new.key_subject.trim()),
+        (Part::Value, Some(value)) => (value.clone(), new.value_subject.trim()),
+        _ => (String::new(), ""),
+    };
     if subject.is_empty() {
-        return Ok(text.into());
+        return Ok((text.into(), None));
     }
-    let codec = core
-        .schemas
-        .codec(request_for_latest(subject), context)
-        .await?;
-    core.node
-        .compute(u64::MAX, move || codec.encode(part, None, text.as_bytes()))
-        .await?
+    let request = request_for_latest(subject);
+    let codec = core.schemas.codec(request, context).await?;
+    let id = codec.id;
+    let encode = move || codec.encode(part, None, text.as_bytes());
+    Ok((core.node.compute(u64::MAX, encode).await??, Some(id)))
+}
+
+/// The topic's partitioner, unless it would part a key from its recent messages.
+async fn own_hash(
+    core: &Core,
+    new: &NewMessage,
+    context: &CallContext,
+) -> Result<Partitioner, Failure> {
+    let request = v1::GetTopicRequest {
+        name: new.topic.clone(),
+        detect_key_hash: true,
+        preview_partitioner: true,
+        settle_partitioner: new.plan.is_some(),
+        ..Default::default()
+    };
+    let reply = core.call(request, context).await?;
+    let own = reply.topic.unwrap_or_default().partitioner;
+    if !reply.key_hash.is_empty() && reply.key_hash != own {
+        let problem = format!("the topic's recent keys do not fit its partitioner {own}");
+        return Err(invalid(format!("{problem}: choose a hash or a partition")));
+    }
+    // With one partition, it stays unsettled.
+    Ok(Partitioner::named(&own).unwrap_or(Partitioner::OfTopic))
 }
 
 pub(super) async fn produce(
@@ -91,58 +120,56 @@ pub(super) async fn produce(
 ) -> Result<Value, Failure> {
     super::actions::check_enabled(core)?;
     core.authorize(context, Right::Write, Resource::Topic(&new.topic))?;
-    let key = match new.key.is_empty() {
-        true => Vec::new(),
-        false => encoded(core, Part::Key, &new.key_subject, new.key, context).await?,
-    };
-    let value = match new.value {
-        Some(text) => Some(encoded(core, Part::Value, &new.value_subject, text, context).await?),
+    let topic = core.controller().topics.get(&new.topic).cloned();
+    let topic = topic.ok_or_else(|| Failure::topic_not_found(&new.topic))?;
+    let (topic_id, reviewed) = (topic.topic_id.to_string(), new.plan.as_ref());
+    let changed = |what: &str| invalid(format!("{what} after the review, so nothing was written"));
+    if reviewed.is_some_and(|plan| plan.topic_id != topic_id) {
+        return Err(changed("the topic was re-created"));
+    }
+    core.controller().sections.mirrors.check_writable(&topic)?;
+    let (key, key_schema) = encoded(core, Part::Key, &new, context).await?;
+    let (value, value_schema) = encoded(core, Part::Value, &new, context).await?;
+    let count = topic.partitions.len() as u32;
+    let unknown = || Failure::invalid("key_hash", "is unknown");
+    let hash = match new.key_hash.as_deref() {
+        Some("topic") => Some(own_hash(core, &new, context).await?),
+        Some(name) => Some(Partitioner::named(name).ok_or_else(unknown)?),
         None => None,
     };
-    let partition = match &new.key_hash {
-        Some(name) => {
-            let hash = Partitioner::named(name);
-            if hash.is_none() && name != "topic" {
-                return Err(Failure::invalid("key_hash", "is unknown"));
-            }
-            let request = v1::GetTopicRequest {
-                name: new.topic.clone(),
-                settle_partitioner: hash.is_none() && !new.dry_run,
-                ..Default::default()
-            };
-            let topic = core.call(request, context).await?.topic.unwrap_or_default();
-            let count = topic.partitions.len() as u32;
-            match hash.or(Partitioner::of(&topic)) {
-                Some(hash) => Some(hash.partition(&key, count)),
-                None => (count == 1).then_some(0),
-            }
-        }
-        None => Some(new.partition),
-    };
+    let partition = hash.map_or(new.partition, |hash| hash.partition(&key, count));
+    let schemas = [key_schema, value_schema];
     let draft = Draft {
         key: &key,
-        payload: value.as_deref().unwrap_or_default(),
+        payload: &value,
         headers: &new.headers,
-        tombstone: value.is_none(),
+        tombstone: new.value.is_none(),
     };
     let batch = core.batch_of(draft)?;
-    if new.dry_run {
-        return Ok(json!({ "partition": partition, "offset": "" }));
+    match reviewed {
+        None => {
+            return Ok(json!({ "topic_id": topic_id, "partition": partition, "schemas": schemas }));
+        }
+        Some(plan) if plan.schemas != schemas => return Err(changed("the schema changed")),
+        Some(plan) if plan.partition != partition => {
+            return Err(changed("the key's partition changed"));
+        }
+        Some(_) => {}
     }
-    let partition = partition.ok_or_else(|| Failure::invalid("key_hash", "is not settled"))?;
     // The message itself must stay out of the log.
     let detail = format!(
         "Produce {{ topic: {:?}, bytes: {}, tombstone: {} }}",
         new.topic,
-        key.len() + draft.payload.len(),
+        key.len() + value.len(),
         draft.tombstone
     );
     let request = v1::SendRequest {
-        topic: new.topic,
+        topic: topic.name.clone(),
+        topic_id: topic.topic_id,
         partition,
         batch,
         expected_offset: None,
     };
     let sent = act(core, request, Some(detail), context).await?;
-    Ok(json!({ "partition": partition, "offset": sent.base_offset.to_string() }))
+    Ok(json!({ "offset": sent.base_offset.to_string() }))
 }

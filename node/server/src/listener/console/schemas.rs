@@ -34,21 +34,14 @@ pub(super) async fn list(
     page: After,
     context: &CallContext,
 ) -> Result<Value, Failure> {
-    let listed = core
-        .call(
-            v1::ListSubjectsRequest {
-                page_token: page.after,
-                ..Default::default()
-            },
-            context,
-        )
-        .await?;
+    let request = v1::ListSubjectsRequest {
+        page_token: page.after,
+        ..Default::default()
+    };
+    let listed = core.call(request, context).await?;
     let defaults = listed.defaults.unwrap_or_default();
-    let subjects = listed
-        .subjects
-        .iter()
-        .filter(|one| !one.versions.is_empty())
-        .map(|one| summary(one, &defaults));
+    let subjects = listed.subjects.iter().filter(|it| !it.versions.is_empty());
+    let subjects = subjects.map(|one| summary(one, &defaults));
     Ok(json!({ "subjects": Value::from_iter(subjects), "next": listed.next_page_token }))
 }
 
@@ -58,19 +51,12 @@ pub(super) async fn describe(
     context: &CallContext,
 ) -> Result<Value, Failure> {
     check_subject(&name)?;
-    let listed = core
-        .call(
-            v1::ListSubjectsRequest {
-                subject: Some(name.clone()),
-                ..Default::default()
-            },
-            context,
-        )
-        .await?;
-    let subject = listed
-        .subjects
-        .first()
-        .filter(|one| !one.versions.is_empty());
+    let request = v1::ListSubjectsRequest {
+        subject: Some(name.clone()),
+        ..Default::default()
+    };
+    let listed = core.call(request, context).await?;
+    let subject = listed.subjects.first().filter(|it| !it.versions.is_empty());
     let subject = subject.ok_or_else(|| no_subject(&name))?;
     let mut value = summary(subject, &listed.defaults.unwrap_or_default());
     value["versions"] = subject.versions.iter().map(version).collect();
@@ -94,12 +80,8 @@ pub(super) async fn get(
         deleted: true,
         ..Default::default()
     };
-    let schema = core
-        .call(request, context)
-        .await?
-        .schema
-        .unwrap_or_default();
-    Ok(
-        json!({ "id": schema.id, "format": schema.format, "text": schema.text, "references": crate::schema_codecs::references_json(&schema) }),
-    )
+    let schema = core.call(request, context).await?.schema;
+    let schema = schema.unwrap_or_default();
+    let references = crate::schema_codecs::references_json(&schema);
+    Ok(json!({ "id": schema.id, "text": schema.text, "references": references }))
 }

@@ -6,7 +6,7 @@
 use super::{
     decimal, decode,
     matcher::{Filter, Matcher},
-    messages::{MAX_PREVIEWS, READ_TIMEOUT, admit, poll, visible},
+    messages::{MAX_PREVIEWS, READ_TIMEOUT, admit, poll, poll_request, visible},
     within,
 };
 use crate::{
@@ -40,15 +40,18 @@ pub(super) struct RangeQuery {
     partition: Option<u32>,
     from_us: Option<u64>,
     until_us: Option<u64>,
+    first: Option<u64>,
+    last: Option<u64>,
 }
 
-/// The offsets between two server times, for each partition.
+/// Each partition's offsets within the query's server times and offsets, and the topic's id for the steps.
 pub(super) async fn range(
     core: &Core,
     query: RangeQuery,
     context: &CallContext,
 ) -> Result<Value, Failure> {
-    let count = admit(core, &query.topic, context).await? as u32;
+    let topic = admit(core, &query.topic, context).await?;
+    let count = topic.partitions.len() as u32;
     let partitions = query
         .partition
         .map_or_else(|| Vec::from_iter(0..count), |one| vec![one]);
@@ -61,7 +64,7 @@ pub(super) async fn range(
         }
     });
     let ranges: Vec<_> = ranges.buffered(RANGES_AT_ONCE).collect().await;
-    Ok(ranges.into())
+    Ok(json!({ "topic_id": topic.topic_id.to_string(), "ranges": ranges }))
 }
 
 async fn offsets(
@@ -75,12 +78,8 @@ async fn offsets(
         partitions: vec![partition],
         at_node: None,
     };
-    let log = core
-        .call(request, context)
-        .await?
-        .partitions
-        .pop()
-        .unwrap_or_default();
+    let log = core.call(request, context).await?.partitions.pop();
+    let log = log.unwrap_or_default();
     let mut bounds = [log.start_offset, log.commit_offset];
     for (bound, time) in bounds.iter_mut().zip([query.from_us, query.until_us]) {
         let Some(timestamp_us) = time else { continue };
@@ -92,12 +91,16 @@ async fn offsets(
         let found = core.call(request, context).await?.offsets.pop();
         *bound = found.map_or(*bound, |found| found.offset);
     }
-    Ok(bounds[0]..bounds[1])
+    let from = bounds[0].max(query.first.unwrap_or(0));
+    let until = bounds[1].min(query.last.unwrap_or(u64::MAX).saturating_add(1));
+    Ok(from..until.max(from))
 }
 
 #[derive(Deserialize)]
 pub(super) struct Step {
     topic: String,
+    #[serde(default, deserialize_with = "decimal")]
+    topic_id: u64,
     partition: u32,
     #[serde(deserialize_with = "decimal")]
     from: u64,
@@ -118,10 +121,10 @@ pub(super) async fn step(core: &Core, step: Step, context: &CallContext) -> Resu
         next: step.from,
         ..Progress::default()
     };
+    let mut request = poll_request(&step.topic, step.topic_id, step.partition);
     loop {
-        let max_bytes = (limit - progress.bytes).min(POLL_BYTES) as u32;
-        let at = At::Offset(progress.next);
-        let polled = poll(core, &step.topic, step.partition, at, max_bytes, &context).await?;
+        request.max_bytes = (limit - progress.bytes).min(POLL_BYTES) as u32;
+        let polled = poll(core, &request, At::Offset(progress.next), &context).await?;
         let bytes: u64 = polled.batches.iter().map(|piece| piece.len() as u64).sum();
         let (stable, commit) = (polled.head.stable_offset, polled.head.commit_offset);
         let wanted = progress.next.max(polled.head.position_offset)..step.until;
@@ -151,8 +154,8 @@ pub(super) async fn step(core: &Core, step: Step, context: &CallContext) -> Resu
                 "messages": progress.messages,
                 "open_transaction": stable.is_some_and(is_held),
                 "matches": progress.matches,
-                "undecoded": progress.undecoded,
-                "undecoded_why": progress.undecoded_why,
+                "unsure": progress.unsure,
+                "unsure_why": progress.unsure_why,
             }));
         }
     }
@@ -165,9 +168,9 @@ struct Progress {
     messages: u64,
     matches: Vec<Value>,
     known: CodecCache,
-    /// The messages that name a schema and were searched as bytes, and the reason for the last.
-    undecoded: u64,
-    undecoded_why: String,
+    /// The messages that may match but could not be decoded or compared, and the reason for the last.
+    unsure: u64,
+    unsure_why: String,
 }
 
 /// In the order of their first use.
@@ -201,16 +204,16 @@ impl Progress {
                 part.framed_in(&record)
                     .map(|framed| self.known.decode(framed))
             });
-            let mut searched = Part::BOTH
-                .into_iter()
-                .zip(&parts)
-                .filter(|(part, _)| matcher.looks_at(*part));
-            if let Some(why) = searched.find_map(|(_, decoded)| decoded.as_ref()?.as_ref().err()) {
-                self.undecoded += 1;
-                self.undecoded_why.clone_from(why);
+            let searched = Part::BOTH.into_iter().filter(|it| matcher.looks_at(*it));
+            let mut decoded = searched.filter_map(|part| parts[part as usize].as_ref());
+            let mut doubt = decoded.find_map(|one| Some(one.as_ref().err()?.as_str()));
+            if let Some(preview) = matcher.preview(&record, &parts, &mut doubt) {
+                self.matches.push(preview);
+            } else if let Some(why) = doubt {
+                self.unsure += 1;
+                why.clone_into(&mut self.unsure_why);
             }
             self.messages += 1;
-            self.matches.extend(matcher.preview(&record, &parts));
             is_late = parts.iter().any(Option::is_some) && Instant::now() >= until;
         }
         self

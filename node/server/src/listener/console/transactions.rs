@@ -1,21 +1,44 @@
 //! Transactional ids, and the latest transaction of each.
 
-use super::{After, Named};
-use crate::{failure::Failure, request::CallContext};
+use super::Named;
+use crate::{
+    access::{Resource, Right},
+    failure::Failure,
+    request::CallContext,
+};
 use imprint_node_core::Core;
 use imprint_proto::v1;
+use serde::Deserialize;
 use serde_json::{Value, json};
+
+#[derive(Deserialize)]
+pub(super) struct ListQuery {
+    #[serde(default)]
+    after: String,
+    /// Lists only the unfinished transactions that write to it.
+    topic: Option<String>,
+}
 
 pub(super) async fn list(
     core: &Core,
-    page: After,
+    query: ListQuery,
     context: &CallContext,
 ) -> Result<Value, Failure> {
     let request = v1::ListTransactionsRequest {
         page_size: 0,
-        page_token: page.after,
+        page_token: query.after,
     };
-    let listed = core.call(request, context).await?;
+    let mut listed = core.call(request, context).await?;
+    if let Some(topic) = &query.topic {
+        core.authorize(context, Right::Describe, Resource::Topic(topic))?;
+        for one in std::mem::take(&mut listed.transactions) {
+            if one.opened_at_us.is_some() {
+                let one = described(core, one.transactional_id, context).await?;
+                let writes = one.partitions.iter().any(|it| it.topic == *topic);
+                listed.transactions.extend(writes.then_some(one));
+            }
+        }
+    }
     let transactions = listed.transactions.iter().map(|one| transaction(core, one));
     Ok(json!({ "transactions": Value::from_iter(transactions), "next": listed.next_page_token }))
 }
@@ -25,11 +48,17 @@ pub(super) async fn describe(
     Named { name }: Named,
     context: &CallContext,
 ) -> Result<Value, Failure> {
-    let request = v1::DescribeTransactionRequest {
-        transactional_id: name,
-    };
+    Ok(transaction(core, &described(core, name, context).await?))
+}
+
+async fn described(
+    core: &Core,
+    transactional_id: String,
+    context: &CallContext,
+) -> Result<v1::TransactionDescription, Failure> {
+    let request = v1::DescribeTransactionRequest { transactional_id };
     let described = core.call(request, context).await?.transaction;
-    Ok(transaction(core, &described.unwrap_or_default()))
+    Ok(described.unwrap_or_default())
 }
 
 fn transaction(core: &Core, one: &v1::TransactionDescription) -> Value {

@@ -22,7 +22,7 @@ export function signInPage(reason, connect) {
     "This connection has no TLS, so anyone on the network can read your credentials.",
     h("label.check", {}, h("input", { type: "checkbox", required: true }), "Send them unencrypted"),
   );
-  const secret = { name: "secret", type: "password", autocomplete: "current-password", maxlength: 1024, required: true };
+  const secret = { name: "secret", type: "password", autocomplete: "current-password", required: true };
   const form = h(
     "form.card.stack.sign-in",
     { onsubmit },

@@ -2,6 +2,7 @@
 
 pub mod btree;
 pub mod contexts;
+pub mod decimal;
 pub mod escape;
 pub mod fan_out;
 pub mod figure;

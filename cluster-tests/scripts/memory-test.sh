@@ -33,7 +33,7 @@ trap 'docker compose down -v >/dev/null 2>&1; rm "$limits"' EXIT
   printf '  imprint-%s: {mem_limit: 512m, memswap_limit: 512m, restart: "no"}\n' "${NODES[@]}"
 } >"$limits"
 quietly docker compose up -d --wait --no-build
-docker compose exec -T imprint-1 imprint serve --print-config </dev/null | grep '^memory_bytes = "512MiB"'
+docker compose exec -T imprint-1 imprint serve --print-config </dev/null | grep '^# memory_bytes = "512MiB"'
 
 "$IMPRINT" topic create load -r 3 --set retention_bytes=1GiB
 w3 3

@@ -30,6 +30,7 @@ use imprint_raft::{
     rpc::RpcConfig,
     seams::{SystemClock, SystemEntropy},
 };
+use serde_json::{Value, json};
 use std::{
     fmt,
     io::{self, Write},
@@ -51,9 +52,12 @@ const EXIT_INTERRUPTED: i32 = 130;
 /// Longest wait for blocking threads once a node has stopped.
 pub(crate) const LAST_WAIT: Duration = Duration::from_secs(2);
 
+/// Turns a document into the text of the output format that was asked for.
+pub type Render = fn(&Value) -> String;
+
 /// Runs a node until it is asked to stop. Blocking; builds its own runtime, so it must be called
 /// outside of one.
-pub fn run(args: ServeArgs) -> ExitCode {
+pub fn run(args: ServeArgs, render: Option<Render>) -> ExitCode {
     let env =
         btree::map(std::env::vars_os().filter_map(|(name, value)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
@@ -78,7 +82,10 @@ pub fn run(args: ServeArgs) -> ExitCode {
         return ExitCode::from(EXIT_CONFIG);
     }
     if args.print_config {
-        return print_config(&config::print(&config, &written));
+        return print_config(&match render {
+            Some(render) => render(&settings_value(&config)),
+            None => config::print(&config, &written),
+        });
     }
     if let Err(problem) = config::check_exposure(&config, &with_saved_logins(&config)) {
         say(problem);
@@ -133,6 +140,22 @@ pub(crate) fn keep_private(data_dir: &Path) -> Result<(), String> {
 /// `eprintln!` that does not panic when standard error is closed.
 pub(crate) fn say(line: impl fmt::Display) {
     let _ = writeln!(io::stderr(), "{line}");
+}
+
+/// By key, the value as text, or null, and its origin.
+fn settings_value(config: &NodeConfig) -> Value {
+    let settings = config::effective(config, &config.settings).into_iter();
+    let entries = settings.map(|one| {
+        let origin = if one.origin.is_empty() {
+            "default"
+        } else {
+            &one.origin
+        };
+        let value = Some(&one.value).filter(|value| !value.is_empty());
+        let entry = json!({ "value": value, "origin": origin });
+        (one.name, entry)
+    });
+    Value::Object(entries.collect())
 }
 
 fn print_config(text: &str) -> ExitCode {

@@ -83,11 +83,14 @@ pub fn main() -> ExitCode {
     {
         return ended(&cli.global, Err(error));
     }
+    let render = output::renderer(cli.global.output);
     match cli.command {
-        Command::Serve(args) => imprint_node_server::serve::run(args),
-        Command::Dev(args) => {
-            imprint_node_server::dev::run(args, cli.global.connection.context_name.as_deref())
-        }
+        Command::Serve(args) => imprint_node_server::serve::run(args, render),
+        Command::Dev(args) => imprint_node_server::dev::run(
+            args,
+            cli.global.connection.context_name.as_deref(),
+            render,
+        ),
         Command::Tls(command) => ended(&cli.global, tls::run(cli.global.output, command)),
         Command::Context(command) => ended(&cli.global, contexts::run(&cli.global, command)),
         Command::Log(args) => ended(&cli.global, log::run(&cli.global, args)),

@@ -5,6 +5,7 @@
 use super::args::Format;
 use super::exit::CliError;
 use imprint_node_base::support::escape;
+use imprint_node_server::serve::Render;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::{Value, json};
 use std::fs::File;
@@ -83,6 +84,17 @@ pub fn document(
             .and_then(|()| stdout.flush()),
     )?;
     Ok(())
+}
+
+/// For `serve` and `dev`. JSON is one line, since `dev` does not end after it.
+pub fn renderer(format: Format) -> Option<Render> {
+    let json: Render = |value| format!("{value}\n");
+    let yaml: Render = |value| serde_saphyr::to_string(value).expect("YAML has all of JSON");
+    match format {
+        Format::Table => None,
+        Format::Json => Some(json),
+        Format::Yaml => Some(yaml),
+    }
 }
 
 /// A reader that went away is the end of the output, not an error.

@@ -184,6 +184,33 @@ fn dev_cleans_up_after_sighup() {
 }
 
 #[test]
+fn dev_and_the_printed_configuration_follow_the_output_format() {
+    let json = |text: &[u8]| serde_json::from_slice::<serde_json::Value>(text).unwrap();
+    let mut print = imprint(&["serve", "--print-config", "--node-id", "7", "-o", "json"]);
+    let settings = json(&print.output().unwrap().stdout);
+    assert_eq!(settings["node_id"]["value"], "7");
+    assert_eq!(settings["node_id"]["origin"], "flag --node-id");
+    assert_eq!(settings["storage.wal_bytes"]["origin"], "default");
+
+    let mut dev = imprint(&["dev", "--ephemeral", "--nodes", "1", "-o", "json"]);
+    let mut child = dev.stdout(Stdio::piped()).spawn().unwrap();
+    let (mut stdout, mut line) = (
+        std::io::BufReader::new(child.stdout.take().unwrap()),
+        String::new(),
+    );
+    std::io::BufRead::read_line(&mut stdout, &mut line).unwrap();
+    kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
+    assert_eq!(child.wait().unwrap().code(), Some(0));
+    let about = json(line.as_bytes());
+    for key in ["servers", "kafka", "console", "schema_registry"] {
+        assert!(
+            about[key].as_str().unwrap().contains("127.0.0.1:"),
+            "{about}"
+        );
+    }
+}
+
+#[test]
 fn a_clean_start_and_stop_of_dev_reports_no_dead_peer() {
     let log = tempfile::NamedTempFile::new().unwrap();
     let mut dev = imprint(&["dev", "--ephemeral", "--log-level", "info"]);
@@ -223,7 +250,7 @@ fn a_panic_ends_the_process_unless_it_is_contained() {
     const AS_NODE: &str = "TEST_AS_NODE";
     if std::env::var_os(AS_NODE).is_some() {
         std::thread::spawn(panic_on_request);
-        imprint_node_server::serve::run(ServeArgs::default());
+        imprint_node_server::serve::run(ServeArgs::default(), None);
         return;
     }
     let log = tempfile::NamedTempFile::new().unwrap();

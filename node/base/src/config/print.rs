@@ -9,18 +9,15 @@ use crate::support::units::{format_duration, format_size};
 use imprint_proto::v1;
 use std::{collections::BTreeMap, fmt::Write as _};
 
-/// Keys whose default, once written, would open the node to more than it does unwritten.
-const CHOICES: [&str; 4] = [
-    keys::AUTH_REQUIRED.path,
-    keys::LISTEN_CLIENT.path,
-    keys::LISTEN_PEER.path,
-    keys::LISTEN_HTTP.path,
-];
-
 /// Writes `config` as a TOML file; comments say where each value came from.
+///
+/// A default is itself a comment. Written out, it would count as a choice: it would open ports, and no longer follow the load, the
+/// memory limit or the binary.
 pub fn print(config: &NodeConfig, written: &Written) -> String {
     let mut out = String::new();
-    let (held, settings) = (held(config), Settings::of(written));
+    let (mut held, settings) = (held(config), Settings::of(written));
+    // A limit above this binary's version must still hold for a later one.
+    held.remove(keys::CLUSTER_MAX_VERSION.path);
     let mut section = "";
     for key in KEYS {
         let (table, name) = key.path.rsplit_once('.').unwrap_or(("", key.path));
@@ -32,15 +29,15 @@ pub fn print(config: &NodeConfig, written: &Written) -> String {
             .entries
             .get(key.path)
             .map_or(Origin::Default, |entry| entry.origin.clone());
-        if matches!(origin, Origin::Default) && CHOICES.contains(&key.path) {
-            let _ = writeln!(out, "# {name} is not set");
-            continue;
-        }
+        let lead = if origin == Origin::Default { "# " } else { "" };
         let _ = match (held.get(key.path), settings.text(key.path)) {
-            (Some(Some(value)), _) => writeln!(out, "{name} = {value} # {origin}"),
+            (Some(Some(value)), _) => writeln!(out, "{lead}{name} = {value} # {origin}"),
             (Some(None), _) => writeln!(out, "# {name} follows from the size of the disk"),
-            (None, Some(text)) => writeln!(out, "{name} = {} # {origin}", quoted(text)),
-            (None, None) => writeln!(out, "# {name} is not set"),
+            (None, None) if origin == Origin::Default => writeln!(out, "# {name} is not set"),
+            (None, text) => {
+                let value = quoted(text.unwrap_or_default());
+                writeln!(out, "{lead}{name} = {value} # {origin}")
+            }
         };
     }
     for (listener, from) in config.listeners.iter().skip(1).zip(&written.listeners) {

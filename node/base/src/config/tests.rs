@@ -211,11 +211,30 @@ fn what_is_printed_reads_back_the_same() {
         )
     };
     assert_eq!(values(config), values(again));
-    assert!(printed.contains("# required is not set"), "{printed}");
+    assert!(printed.contains("# required = \"false\""), "{printed}");
     assert!(
         printed.contains("# environment variable IMPRINT_SEEDS"),
         "{printed}"
     );
+}
+
+#[test]
+fn a_printed_configuration_chooses_only_what_was_chosen() {
+    let env = env(&[
+        ("IMPRINT_CLUSTER_MAX_VERSION", "1000"),
+        ("IMPRINT_STORAGE_SEGMENT_BYTES", "1MiB"),
+    ]);
+    let (config, written) =
+        load_within(&ServeArgs::default(), &env, Some(512 << 20)).expect("configuration");
+    let printed = print(&config, &written);
+    assert!(printed.contains("# wal_bytes = \"16MiB\""), "{printed}");
+    let again = from_file(&printed).expect("configuration").settings;
+    assert!(!again.is_given(keys::STORAGE_WAL_BYTES));
+    assert_eq!(
+        Vec::from_iter(again.entries.keys().copied()),
+        ["cluster.max_version", "storage.segment_bytes"]
+    );
+    assert_eq!(again.get(keys::CLUSTER_MAX_VERSION), 1000);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! `imprint dev`: a whole cluster in one process, by default on loopback.
 //!
-//! The addresses go to standard output as one line, ready to paste; all other output goes to standard error.
+//! The addresses go to standard output as one line, ready to paste, or as a document; all other output goes to standard error.
 
 mod network;
 mod secure;
@@ -10,7 +10,7 @@ use crate::{
     file_limit,
     logging::{self, ExitOnPanic},
     node::{Node, NodeError, RunningNode, Seams},
-    serve::{EXIT_CONFIG, LAST_WAIT, StopSignals, say},
+    serve::{EXIT_CONFIG, LAST_WAIT, Render, StopSignals, say},
     support::{
         contexts::{Store, TemporaryContext},
         suggest::suggest,
@@ -20,6 +20,7 @@ use imprint_proto::ids::NodeId;
 use imprint_raft::{causes::with_causes, disk::RealDisk};
 use network::{LOOPBACK, NetworkArgs};
 use secure::Secured;
+use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
     io::{self, Write},
@@ -205,7 +206,7 @@ impl DevCluster {
 }
 
 /// Runs a cluster until it is asked to stop, on a runtime of its own. `context` names a context that leads to it meanwhile.
-pub fn run(args: DevArgs, context: Option<&str>) -> ExitCode {
+pub fn run(args: DevArgs, context: Option<&str>, render: Option<Render>) -> ExitCode {
     let (secure, network) = (args.secure, &args.network);
     // `--secure` writes that context anyway.
     let context = context.filter(|name| !secure || *name != secure::CONTEXT);
@@ -246,7 +247,7 @@ pub fn run(args: DevArgs, context: Option<&str>) -> ExitCode {
     match runtime {
         Ok(runtime) => {
             let exit_on_panic = ExitOnPanic::install();
-            let code = runtime.block_on(dev(&args, &data, secured.as_ref(), context));
+            let code = runtime.block_on(dev(&args, &data, secured.as_ref(), context, render));
             drop(exit_on_panic);
             if let Some(secured) = secured.filter(|_| data.temporary) {
                 secured.remove_context();
@@ -268,6 +269,7 @@ async fn dev(
     data: &DataDir,
     secured: Option<&Secured>,
     context: Option<&str>,
+    render: Option<Render>,
 ) -> ExitCode {
     let (network, set) = (&args.network, &args.set);
     let started = Instant::now();
@@ -322,7 +324,12 @@ async fn dev(
             return complain(&format!("can't write the context: {error}"));
         }
     };
-    announce(&cluster, data, secured, context, started);
+    let context = context.or(secured.map(|_| secure::CONTEXT));
+    let about = describe(&cluster, data, secured, context);
+    let text = render.map_or_else(|| cluster.servers() + "\n", |render| render(&about));
+    // The cluster serves whether or not anybody reads this.
+    let _ = io::stdout().write_all(text.as_bytes());
+    announce(&about, data, started);
     stop.asked().await;
     drop(saved);
     cluster.shutdown().await;
@@ -371,16 +378,37 @@ fn load(args: &DevArgs, index: u16, secured: Option<&Secured>) -> Result<NodeCon
     Ok(config::load(&flags, &BTreeMap::new())?.0)
 }
 
-fn announce(
+/// A list of addresses is one text, as clients take it.
+fn describe(
     cluster: &DevCluster,
     data: &DataDir,
     secured: Option<&Secured>,
     context: Option<&str>,
-    started: Instant,
-) {
-    let servers = cluster.servers();
-    // The cluster serves whether or not anybody reads this.
-    let _ = writeln!(io::stdout(), "{servers}");
+) -> Value {
+    let scheme = secured.map_or("http", |_| "https");
+    let page = |path: &str| {
+        let node = cluster.nodes.first()?;
+        Some(format!("{scheme}://{}/{path}", node.addresses().http))
+    };
+    let registries = cluster
+        .nodes
+        .iter()
+        .filter_map(RunningNode::registry_address);
+    let registries = Vec::from_iter(registries.map(|address| format!("{scheme}://{address}")));
+    json!({
+        "nodes": cluster.nodes.len(),
+        "servers": cluster.servers(),
+        "kafka": cluster.kafka_servers(),
+        "console": page(""),
+        "metrics": page("metrics"),
+        "schema_registry": registries.join(","),
+        "ca": secured.map(|secured| secured.ca().display().to_string()),
+        "context": context,
+        "data": data.path.display().to_string(),
+    })
+}
+
+fn announce(about: &Value, data: &DataDir, started: Instant) {
     let kept = if data.temporary {
         "removed on exit"
     } else {
@@ -388,36 +416,24 @@ fn announce(
     };
     say(format_args!(
         "{} nodes ready after {:.2} s; data in {} ({kept})",
-        cluster.nodes.len(),
+        about["nodes"],
         started.elapsed().as_secs_f64(),
         data.path.display(),
     ));
-    if let Some(node) = cluster.nodes.first() {
-        let scheme = secured.map_or("http", |_| "https");
-        say(format_args!(
-            "console: {scheme}://{}/",
-            node.addresses().http
-        ));
-        say(format_args!(
-            "metrics: {scheme}://{}/metrics",
-            node.addresses().http
-        ));
-        let registries = cluster
-            .nodes
-            .iter()
-            .filter_map(RunningNode::registry_address);
-        say(format_args!(
-            "schema registry: {}",
-            Vec::from_iter(registries.map(|address| format!("{scheme}://{address}"))).join(",")
-        ));
+    for (label, key) in [
+        ("console", "console"),
+        ("metrics", "metrics"),
+        ("schema registry", "schema_registry"),
+        ("kafka", "kafka"),
+        ("CA certificate", "ca"),
+    ] {
+        if let Some(text) = about[key].as_str() {
+            say(format_args!("{label}: {text}"));
+        }
     }
-    say(format_args!("kafka: {}", cluster.kafka_servers()));
-    if let Some(secured) = secured {
-        say(format_args!("CA certificate: {}", secured.ca().display()));
-    }
-    let (flag, value) = match context.or(secured.map(|_| secure::CONTEXT)) {
+    let (flag, value) = match about["context"].as_str() {
         Some(name) => ("--context", name),
-        None => ("--server", servers.as_str()),
+        None => ("--server", about["servers"].as_str().unwrap_or_default()),
     };
     let command = suggest("topic create").arg("hello").flag(flag, value);
     say(format_args!("try: {command}"));

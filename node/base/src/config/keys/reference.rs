@@ -8,7 +8,7 @@ pub fn reference() -> String {
         "# Configuration\n\n\
          Generated from the table in `node/base/src/config/keys/table.rs`. Flags override environment variables, which override the \
          TOML file (`--config`). `--set KEY=VALUE` sets any key. `imprint serve --print-config` shows each effective value and its \
-         source. An unknown key or `IMPRINT_*` variable is an error, except for the service variables that Kubernetes injects.\n\n\
+         source, as a file that a node can run on: defaults are comments. An unknown key or `IMPRINT_*` variable is an error, except for the service variables that Kubernetes injects.\n\n\
          ## Sizes and durations\n\n\
          Flags, node settings and topic settings share one syntax. Units ignore case, and fractions take a decimal point.\n\n\
          | type | units | examples | a bare number |\n|---|---|---|---|\n\

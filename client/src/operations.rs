@@ -181,10 +181,11 @@ impl Admin {
     /// `QUORUM_AT_RISK` unless all drained nodes could stop, `NODE_NOT_FOUND`, or one of the [common
     /// errors](ClientError#common-errors). If the outcome is unknown, the drain may have started; repeating the call is safe.
     pub async fn drain(&self, node: u64, dry_run: bool) -> Result<v1::DrainStatus, ClientError> {
-        self.request_drain(v1::DrainRequest {
+        self.drain_with(v1::DrainRequest {
             node_id: node,
             dry_run,
             force: false,
+            allow_offline: false,
         })
         .await
     }
@@ -194,10 +195,11 @@ impl Admin {
     /// # Errors
     /// As for [`Admin::drain`], except `QUORUM_AT_RISK`.
     pub async fn force_drain(&self, node: u64) -> Result<v1::DrainStatus, ClientError> {
-        self.request_drain(v1::DrainRequest {
+        self.drain_with(v1::DrainRequest {
             node_id: node,
             dry_run: false,
             force: true,
+            allow_offline: false,
         })
         .await
     }
@@ -207,15 +209,20 @@ impl Admin {
     /// # Errors
     /// `NODE_NOT_FOUND`, or one of the [common errors](ClientError#common-errors).
     pub async fn drain_status(&self, node: u64) -> Result<v1::DrainStatus, ClientError> {
-        self.request_drain(v1::DrainRequest {
+        self.drain_with(v1::DrainRequest {
             node_id: node,
             dry_run: true,
             force: true,
+            allow_offline: false,
         })
         .await
     }
 
-    async fn request_drain(
+    /// As [`Admin::drain`], with every field of the request.
+    ///
+    /// # Errors
+    /// As for [`Admin::drain`].
+    pub async fn drain_with(
         &self,
         request: v1::DrainRequest,
     ) -> Result<v1::DrainStatus, ClientError> {
@@ -243,7 +250,19 @@ impl Admin {
     pub async fn can_stop(&self, nodes: &[u64]) -> Result<v1::CanStopResponse, ClientError> {
         let request = v1::CanStopRequest {
             node_ids: nodes.to_vec(),
+            allow_offline: false,
         };
+        self.can_stop_with(request).await
+    }
+
+    /// As [`Admin::can_stop`], with every field of the request.
+    ///
+    /// # Errors
+    /// As for [`Admin::can_stop`].
+    pub async fn can_stop_with(
+        &self,
+        request: v1::CanStopRequest,
+    ) -> Result<v1::CanStopResponse, ClientError> {
         self.client.ask(request).await
     }
 

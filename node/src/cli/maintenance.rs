@@ -32,6 +32,9 @@ pub enum MaintenanceCommand {
         /// Wait until they can stop; --timeout limits the wait
         #[arg(long)]
         wait: bool,
+        /// Let the partitions with fewer than three replicas go offline, and check all the rest
+        #[arg(long)]
+        allow_offline: bool,
     },
 }
 
@@ -45,6 +48,9 @@ pub struct DrainArgs {
     /// Drain even if stopping the node would cost a quorum
     #[arg(long)]
     force: bool,
+    /// Let the partitions with fewer than three replicas go offline, and check all the rest
+    #[arg(long)]
+    allow_offline: bool,
     /// Show the result without changing anything
     #[arg(long)]
     dry_run: bool,
@@ -70,7 +76,17 @@ pub async fn run(context: &Context, command: MaintenanceCommand) -> Result<(), C
             &context.admin().undrain(node).await?,
             "accepts leaderships",
         ),
-        MaintenanceCommand::CanStop { nodes, wait } => can_stop(context, &nodes, wait).await,
+        MaintenanceCommand::CanStop {
+            nodes,
+            wait,
+            allow_offline,
+        } => {
+            let request = v1::CanStopRequest {
+                node_ids: nodes,
+                allow_offline,
+            };
+            can_stop(context, &request, wait).await
+        }
     }
 }
 
@@ -111,11 +127,13 @@ fn as_blockers(error: ClientError) -> Result<Vec<String>, ClientError> {
 
 async fn drain(context: &Context, args: DrainArgs) -> Result<(), CliError> {
     let (admin, node) = (context.admin(), args.node);
-    let mut status = match (args.force, args.dry_run) {
-        (true, true) => admin.drain_status(node).await?,
-        (true, false) => admin.force_drain(node).await?,
-        (false, dry_run) => admin.drain(node, dry_run).await?,
+    let request = v1::DrainRequest {
+        node_id: node,
+        dry_run: args.dry_run,
+        force: args.force,
+        allow_offline: args.allow_offline,
     };
+    let mut status = admin.drain_with(request).await?;
     let is_done = |status: &v1::DrainStatus| status.leaders == 0 && status.blockers.is_empty();
     let (mut wait, total) = (Wait::new(context), status.leaders);
     while args.wait && !is_done(&status) {
@@ -162,10 +180,14 @@ fn lines(blockers: &[String]) -> String {
     blockers.iter().map(|line| line.clone() + "\n").collect()
 }
 
-async fn can_stop(context: &Context, nodes: &[u64], waits: bool) -> Result<(), CliError> {
-    let mut wait = Wait::new(context);
+async fn can_stop(
+    context: &Context,
+    request: &v1::CanStopRequest,
+    waits: bool,
+) -> Result<(), CliError> {
+    let (nodes, mut wait) = (&request.node_ids, Wait::new(context));
     let blockers = loop {
-        let blockers = match context.admin().can_stop(nodes).await {
+        let blockers = match context.admin().can_stop_with(request.clone()).await {
             Ok(reply) => reply.blockers,
             Err(error) => as_blockers(error)?,
         };

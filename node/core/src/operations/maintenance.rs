@@ -20,6 +20,15 @@ use std::collections::BTreeSet;
 
 /// Blockers that one reply lists.
 const MAX_BLOCKERS: usize = 100;
+/// A Raft group with fewer replicas needs all of them for its quorum.
+const SPARE_REPLICA_FROM: usize = 3;
+
+/// The nodes that would be down together.
+struct Stop<'a> {
+    nodes: &'a BTreeSet<u64>,
+    /// Partitions without a spare replica may go offline.
+    allows_offline: bool,
+}
 
 impl Operations {
     pub async fn can_stop(
@@ -31,8 +40,11 @@ impl Operations {
             return Err(Failure::invalid("node_ids", "at least one node is needed"));
         }
         self.check_members(&request.node_ids, context).await?;
-        let nodes = btree::set(request.node_ids);
-        let blockers = self.stop_blockers(&nodes, context).await;
+        let stop = Stop {
+            nodes: &btree::set(request.node_ids),
+            allows_offline: request.allow_offline,
+        };
+        let blockers = self.stop_blockers(&stop, context).await;
         Ok(v1::CanStopResponse {
             can_stop: blockers.is_empty(),
             blockers,
@@ -49,7 +61,11 @@ impl Operations {
         let mut checked = self.node.controller().sections.placement.drained.clone();
         let is_new = checked.insert(node_id);
         if is_new && !request.force {
-            let blockers = self.stop_blockers(&checked, context).await;
+            let stop = Stop {
+                nodes: &checked,
+                allows_offline: request.allow_offline,
+            };
+            let blockers = self.stop_blockers(&stop, context).await;
             if let Some(first) = blockers.first() {
                 let others = match checked.len() {
                     1 => "",
@@ -134,20 +150,19 @@ impl Operations {
         status
     }
 
-    async fn stop_blockers(&self, nodes: &BTreeSet<u64>, context: &CallContext) -> Vec<String> {
-        let safe = |survey: &Survey| self.blockers_in(survey, nodes).is_empty();
+    async fn stop_blockers(&self, stop: &Stop<'_>, context: &CallContext) -> Vec<String> {
+        let safe = |survey: &Survey| self.blockers_in(survey, stop).is_empty();
         let survey = self.survey_until(context, &safe).await;
-        self.blockers_in(&survey, nodes)
+        let mut blockers = self.blockers_in(&survey, stop);
+        let more = blockers.len().saturating_sub(MAX_BLOCKERS);
+        blockers.truncate(MAX_BLOCKERS);
+        blockers.extend((more > 0).then(|| format!("and {more} more")));
+        blockers
     }
 
-    fn blockers_in(&self, survey: &Survey, stopping: &BTreeSet<u64>) -> Vec<String> {
+    fn blockers_in(&self, survey: &Survey, stop: &Stop<'_>) -> Vec<String> {
         if !survey.silent.is_empty() {
-            return survey
-                .silent
-                .iter()
-                .map(silence)
-                .take(MAX_BLOCKERS)
-                .collect();
+            return survey.silent.iter().map(silence).collect();
         }
         let controller: Vec<u64> = self
             .node
@@ -162,11 +177,20 @@ impl Operations {
             .map(|(_, p)| (p.partition_id, nodes_of(p)));
         let groups = [(CONTROLLER.0, controller)].into_iter().chain(partitions);
         let blockers = groups.filter_map(|(id, nodes)| {
-            let problem = stop_problem(survey, id, &nodes, stopping)?;
-            Some(format!("{} {problem}", self.node.label(GroupId(id))))
+            let problem = stop_problem(survey, id, &nodes, stop.nodes)?;
+            let label = self.node.label(GroupId(id));
+            match id != CONTROLLER.0 && nodes.len() < SPARE_REPLICA_FROM {
+                false => Some(format!("{label} {problem}")),
+                true if stop.allows_offline => None,
+                true => Some(format!(
+                    "{label} {problem}; it has fewer than three replicas, and --allow-offline lets it go offline"
+                )),
+            }
         });
-        let blockers = tls_blockers(survey, stopping).into_iter().chain(blockers);
-        blockers.take(MAX_BLOCKERS).collect()
+        tls_blockers(survey, stop.nodes)
+            .into_iter()
+            .chain(blockers)
+            .collect()
     }
 }
 

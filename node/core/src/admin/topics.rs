@@ -109,6 +109,20 @@ impl Admin {
         }
     }
 
+    pub async fn topic_defaults(
+        &self,
+        _: v1::GetTopicDefaultsRequest,
+        context: &CallContext,
+    ) -> Result<v1::GetTopicDefaultsResponse, Failure> {
+        self.node.check_formed()?;
+        Box::pin(self.router.catch_up_with_controller(context)).await?;
+        let mut defaults = settings::Settings::new();
+        self.write_out_defaults(&mut defaults);
+        Ok(v1::GetTopicDefaultsResponse {
+            settings: defaults.into_iter().collect(),
+        })
+    }
+
     fn write_out_defaults(&self, topic: &mut settings::Settings) {
         let cluster = &self.node.settings;
         let policy = cluster.get(keys::TOPICS_DEFAULT_CLEANUP_POLICY);

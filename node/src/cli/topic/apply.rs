@@ -9,11 +9,12 @@ use clap::Args;
 use imprint_client::{Code, NewTopic, v1};
 use imprint_node_base::support::suggest::suggest;
 use imprint_node_base::support::{btree, text_file};
+use imprint_node_state::controller::configs::{self, Definition};
 use imprint_node_state::controller::protection::is_protected;
 use imprint_node_state::controller::redundancy;
 use imprint_node_state::controller::settings::{
-    self, CLEANUP_POLICY, COMPACTION, MAX_BATCH_BYTES, PROTECTED, Refusal, Settings, spelled,
-    with_units,
+    self, CLEANUP_POLICY, COMPACTION, Change, MAX_BATCH_BYTES, PARTITIONER, PROTECTED, Refusal,
+    Settings, TRANSACTIONS, spelled, with_units,
 };
 use serde::{Deserialize, Deserializer, de};
 use serde_json::{Value, json};
@@ -34,6 +35,9 @@ pub struct ApplyArgs {
     /// Also add partitions or change the partitioner where that breaks compaction or a queue's key order, or compact keys that have moved
     #[arg(long)]
     move_keys: bool,
+    /// Give the settings that the file does not list the values of a new topic, except `partitioner` and `protected`
+    #[arg(long)]
+    prune: bool,
     /// Also change settings where that deletes stored messages, without asking
     #[arg(long, short = 'y')]
     yes: bool,
@@ -76,12 +80,14 @@ impl<'de> de::Visitor<'de> for Config {
     }
 }
 
-/// A checked item. What it does not name stays as it is.
+/// A checked item.
 struct Wanted {
     name: String,
     partitions: Option<u32>,
     replication: Option<u32>,
     settings: Settings,
+    /// The settings that `--prune` removes. Those that it sets are among `settings`.
+    unset: Vec<String>,
 }
 
 impl Wanted {
@@ -104,13 +110,57 @@ impl Wanted {
             partitions: written.partitions,
             replication: written.replicas.filter(|replicas| *replicas > 0),
             settings,
+            unset: Vec::new(),
         })
     }
+
+    /// The topic's settings that are not listed, and that a topic created from this item would not have. With `prunes`, the item
+    /// resets them instead, all but a protection.
+    fn compare_unlisted(
+        &mut self,
+        topic: &v1::Topic,
+        defaults: &Settings,
+        prunes: bool,
+    ) -> Settings {
+        let mut new = defaults.clone();
+        new.insert(TRANSACTIONS.name.to_owned(), true.to_string());
+        new.extend(self.settings.clone());
+        settings::write_out_initial(&mut new, |_| true);
+        let mut unlisted = Settings::new();
+        for (name, value) in btree::map(&topic.settings) {
+            let row = settings::ROWS.iter().find(|row| row.name == name);
+            let of_new = new
+                .get(name)
+                .map(String::as_str)
+                .or(row.map(|row| row.default));
+            if self.settings.contains_key(name)
+                || is_derived(name)
+                || of_new == Some(value.as_str())
+            {
+                continue;
+            }
+            if !prunes || name == PROTECTED.name {
+                unlisted.insert(name.clone(), value.clone());
+            } else if let Some(of_new) = new.get(name) {
+                self.settings.insert(name.clone(), of_new.clone());
+            } else {
+                self.unset.push(name.clone());
+            }
+        }
+        unlisted
+    }
+}
+
+/// The partitioner follows the stored keys, and Kafka's spelling of a setting follows that setting.
+fn is_derived(name: &str) -> bool {
+    let kafkas = name.strip_prefix(configs::PREFIX);
+    let config = kafkas.and_then(|name| Definition::find(configs::TOPIC, name));
+    name == PARTITIONER.name || config.is_some_and(|config| config.row.is_some())
 }
 
 enum Step {
     Create,
-    Set(Settings),
+    Set(Change),
     Grow(u32),
 }
 
@@ -137,26 +187,36 @@ pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CliError> {
     check(&args.file, &written, largest)?;
     let limits = context.admin().limits().await?;
     let max_batch_bytes = limits.max_topic_batch_bytes.max(limits.max_batch_bytes);
-    let all = check(&args.file, &written, max_batch_bytes)?;
+    let mut all = check(&args.file, &written, max_batch_bytes)?;
+    let defaults = topic_defaults(context, args.prune).await?;
     let existing = context.admin().list_topics().await?;
     let existing = btree::map(existing.iter().map(|topic| (&topic.name, topic)));
     let (mut values, mut text, mut failures) = (Vec::new(), String::new(), Vec::new());
-    for wanted in &all {
+    for wanted in &mut all {
+        let found = existing.get(&wanted.name).copied();
+        let unlisted = match (found, &defaults) {
+            (None, _) => Some(Settings::new()),
+            (Some(topic), Some(defaults)) => {
+                Some(wanted.compare_unlisted(topic, defaults, args.prune))
+            }
+            (Some(_), None) => None,
+        };
+        let wanted = &*wanted;
         let (name, mut done) = (&wanted.name, Done::default());
-        let found = existing.get(name).copied();
         let result = apply(context, wanted, found, &args, &mut done).await;
         let Done { changes, warnings } = done;
         super::warn(&warnings);
         let error = result.as_ref().err().map(ToString::to_string);
         let lead = if args.dry_run { "dry run: " } else { "" };
-        for change in &changes {
-            text.push_str(&format!("{lead}topic {name}: {change}\n"));
+        let kept = unlisted.clone().map(describe_kept).unwrap_or_default();
+        for line in changes.iter().chain(&kept) {
+            text.push_str(&format!("{lead}topic {name}: {line}\n"));
         }
-        if changes.is_empty() && error.is_none() {
+        if changes.is_empty() && kept.is_empty() && error.is_none() {
             text.push_str(&format!("topic {name}: up to date\n"));
         }
         values.push(
-            json!({ "name": name, "changes": changes, "warnings": warnings, "error": error, "dry_run": args.dry_run }),
+            json!({ "name": name, "changes": changes, "unlisted": unlisted, "warnings": warnings, "error": error, "dry_run": args.dry_run }),
         );
         if let Err(error) = result {
             let is_down = error.status() == ExitStatus::Unavailable;
@@ -169,6 +229,22 @@ pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CliError> {
     }
     output::document(context.format, &Value::Array(values), || text)?;
     several(all.len(), failures, context.no_color)
+}
+
+/// `None` from a server that cannot tell.
+async fn topic_defaults(context: &Context, prunes: bool) -> Result<Option<Settings>, CliError> {
+    match context.admin().topic_defaults().await {
+        Err(error) if error.code() == Code::Unimplemented => {
+            let server = error.server();
+            let problem = format!("{server} is too old to tell which settings the file leaves out");
+            if prunes {
+                return Err(CliError::Unusable(format!("{problem}: upgrade it first")));
+            }
+            super::warn(&[problem]);
+            Ok(None)
+        }
+        defaults => Ok(Some(defaults?.settings.into_iter().collect())),
+    }
 }
 
 fn mistake_in(path: &Path, problem: &str) -> CliError {
@@ -221,9 +297,9 @@ async fn apply(
     done.warnings = warnings;
     for step in steps {
         let objection = match &step {
-            Step::Set(set) if !args.yes => {
+            Step::Set(change) if !args.yes => {
                 let asks = can_ask() && !args.dry_run;
-                objection_to_settings(context, wanted, set, asks).await?
+                objection_to_settings(context, wanted, change, asks).await?
             }
             Step::Grow(total) if !args.move_keys => {
                 match objection_to_growth(context, wanted, *total).await? {
@@ -289,7 +365,7 @@ fn plan(wanted: &Wanted, found: Option<&v1::Topic>) -> Plan {
 
 /// `protected` goes by itself, and last, so that it outlasts a failure. The others apply together or not at all, since one may
 /// be safe only with another.
-fn changed_settings(wanted: &Wanted, topic: &v1::Topic) -> impl Iterator<Item = Settings> {
+fn changed_settings(wanted: &Wanted, topic: &v1::Topic) -> impl Iterator<Item = Change> {
     let differs = |name: &str| {
         let value = wanted.settings.get(name);
         value.is_some_and(|value| super::setting_of(topic, name) != Some(value.as_str()))
@@ -300,7 +376,11 @@ fn changed_settings(wanted: &Wanted, topic: &v1::Topic) -> impl Iterator<Item = 
         differs(name) || (name == COMPACTION.name && differs(CLEANUP_POLICY.name))
     });
     let protection = Settings::from_iter(set.remove_entry(PROTECTED.name));
-    [set, protection].into_iter().filter(|set| !set.is_empty())
+    let changes = [(set, wanted.unset.clone()), (protection, Vec::new())];
+    let changes = changes.map(|(set, unset)| Change { set, unset });
+    changes
+        .into_iter()
+        .filter(|change| *change != Change::default())
 }
 
 /// Asks the cluster, just before the change, whether something relies on the partitions of the topic's keys.
@@ -332,17 +412,19 @@ async fn objection_to_growth_first(
     wanted: &Wanted,
     found: Option<&v1::Topic>,
 ) -> Result<Option<String>, CliError> {
-    let begins_compaction = |set: &Settings| {
-        set.get(CLEANUP_POLICY.name)
+    let begins_compaction = |change: &Change| {
+        change
+            .set
+            .get(CLEANUP_POLICY.name)
             .is_some_and(|policy| policy.contains("compact"))
     };
     let mut sets = found
         .into_iter()
         .flat_map(|topic| changed_settings(wanted, topic));
-    let Some(set) = sets.find(begins_compaction) else {
+    let Some(change) = sets.find(begins_compaction) else {
         return Ok(None);
     };
-    Ok(objection_to_settings(context, wanted, &set, false).await?.map(|_| {
+    Ok(objection_to_settings(context, wanted, &change, false).await?.map(|_| {
         format!(
             "{} is to be compacted, and added partitions move its keys, so compaction would keep their old values: list its present \
              partitions, or pass --move-keys",
@@ -355,12 +437,12 @@ async fn objection_to_growth_first(
 async fn objection_to_settings(
     context: &Context,
     wanted: &Wanted,
-    set: &Settings,
+    Change { set, unset }: &Change,
     asks: bool,
 ) -> Result<Option<String>, CliError> {
     let name = &wanted.name;
     let (admin, given) = (context.admin(), with_units(set));
-    let preview = match admin.preview_topic_update(name, given, Vec::new()).await {
+    let preview = match admin.preview_topic_update(name, given, unset.clone()).await {
         Err(error) if error.code() == Code::Unimplemented => {
             let server = error.server();
             return Ok(Some(format!(
@@ -378,6 +460,9 @@ async fn objection_to_settings(
     let alter = set.iter().fold(alter, |alter, (name, value)| {
         alter.flag("--set", format!("{name}={}", spelled(name, value)))
     });
+    let alter = unset
+        .iter()
+        .fold(alter, |alter, name| alter.flag("--unset", name));
     Ok(objects.then(|| {
         format!(
             "the settings of {name} could delete {}: list the former values, pass --yes, or run `{unprotect}{alter}`",
@@ -390,13 +475,32 @@ fn describe(step: &Step) -> String {
     match step {
         Step::Create => "created".to_owned(),
         Step::Grow(total) => format!("grew to {total} partitions"),
-        Step::Set(set) => {
-            let shown = |(name, value): (&String, &String)| {
-                format!("{name}={}", settings::show(name, value))
-            };
-            format!("set {}", output::joined(set.iter().map(shown), " "))
+        Step::Set(Change { set, unset }) => {
+            let set = (!set.is_empty()).then(|| format!("set {}", shown(set)));
+            let unset = (!unset.is_empty()).then(|| format!("unset {}", unset.join(" ")));
+            output::joined(set.into_iter().chain(unset), ", ")
         }
     }
+}
+
+fn describe_kept(mut unlisted: Settings) -> Vec<String> {
+    let protection = unlisted.remove(PROTECTED.name).map(|_| {
+        "stays protected, which the file does not list; \"protected\": false ends that".to_owned()
+    });
+    let others = (!unlisted.is_empty()).then(|| {
+        format!(
+            "keeps {}, which the file does not list; --prune resets that",
+            shown(&unlisted)
+        )
+    });
+    others.into_iter().chain(protection).collect()
+}
+
+fn shown(all: &Settings) -> String {
+    let pairs = all
+        .iter()
+        .map(|(name, value)| format!("{name}={}", settings::show(name, value)));
+    output::joined(pairs, " ")
 }
 
 /// Returns the step's warnings.
@@ -438,8 +542,8 @@ async fn take(
             warnings.extend(redundancy::warning(name, replication));
             warnings
         }
-        Step::Set(set) => {
-            let (set, unset) = (with_units(&set), Vec::new());
+        Step::Set(Change { set, unset }) => {
+            let set = with_units(&set);
             let changed = match dry_run {
                 true => admin.preview_topic_update(name, set, unset).await?,
                 false => {

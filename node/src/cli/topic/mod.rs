@@ -336,6 +336,15 @@ async fn update(
                 let question =
                     format!("In topic {name}, this deletes {deletes}. Change its settings?");
                 context.confirm(&question, false)?;
+                let (set, unset) = (request.set.clone(), request.unset.clone());
+                let now = admin.preview_topic_update(name, set, unset).await?;
+                let outcome = |topic: v1::Topic| (topic.topic_id, topic.settings);
+                if now.topic.map(outcome) != preview.topic.map(outcome) {
+                    let message = format!(
+                        "topic {name} was changed or created again since the question, so its settings stay: run the command again"
+                    );
+                    return Err(CliError::refused(Reason::Stale.name(), &message));
+                }
                 request.accept_deletion = true;
             }
             Err(error) if error.is_transient() => return Err(error.into()),

@@ -15,7 +15,7 @@ export const TARGET = resolve(ROOT, process.env.CARGO_TARGET_DIR ?? "target");
 export const IMPRINT = resolve(ROOT, process.env.CLUSTER_TESTS_BIN ?? join(TARGET, "debug/imprint"));
 
 /** @param {number} count */
-async function freeAddresses(count) {
+export async function freeAddresses(count) {
   const servers = Array.from({ length: count }, () => createServer().listen(0, "127.0.0.1"));
   await Promise.all(servers.map((server) => once(server, "listening")));
   const ports = servers.map((server) => /** @type {AddressInfo} */ (server.address()).port);

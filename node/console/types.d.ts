@@ -384,8 +384,8 @@ export interface Link {
   /** Null before the first checkpoint. */
   checkpoint_age_ms: number | null;
   mirrors: Mirror[];
-  problems: string[];
-  verdict: { findings: Finding[]; omitted: number };
+  hidden_mirrors: number;
+  verdict: { findings: Finding[]; omitted: number; lag: Figure | null; lag_age_ms: number | null };
 }
 
 export interface Finding {
@@ -402,13 +402,11 @@ export interface Mirror {
   topic: string;
   state: "copying" | "mirroring" | "halted" | "sealing" | "promoted";
   partitions: number;
-  /** Null if the source's end is unknown. */
-  lag_records: number | null;
+  /** Null once it is promoted. */
+  lag: Figure | null;
   lag_ms: number;
   problem: string;
-  suspect: boolean;
   skipped_records: number;
-  pending_settings: Record<string, string>;
 }
 
 export interface Access {

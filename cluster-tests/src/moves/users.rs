@@ -101,6 +101,7 @@ impl Link<'_> {
         Some(v1::MirrorSelection {
             link: self.name.clone(),
             topics: vec![pattern.to_owned()],
+            ..Default::default()
         })
     }
 
@@ -175,6 +176,7 @@ impl Link<'_> {
             link: self.name.clone(),
             groups: vec![group.to_owned()],
             dry_run: false,
+            ..Default::default()
         };
         until(&format!("{group} is followed again"), async || {
             let reply = self.client.mirrors().follow_groups(request.clone()).await;

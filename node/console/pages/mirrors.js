@@ -4,7 +4,7 @@
 /** @import { Finding, Link, Mirror } from "../types.js" */
 import { call, Remote } from "../api.js";
 import { h } from "../dom.js";
-import { duration, integer, sentence } from "../format.js";
+import { duration, figure, integer, plural, sentence, UNKNOWN } from "../format.js";
 import { numeric, Table } from "../table.js";
 import { badge, card, code, empty, heading, link, loaded, notice, stats } from "../widgets.js";
 
@@ -22,16 +22,14 @@ function stateBadge({ state }) {
   return badge(tone, text);
 }
 
+/** @param {...(string | false)} lines Of the node's, which may be long. */
+function wrapped(...lines) {
+  return lines.map((line) => line && h("div.name", {}, sentence(line)));
+}
+
 /** @param {Mirror} mirror */
-function remarks({ problem, suspect, skipped_records, pending_settings }) {
-  const pending = Object.keys(pending_settings).join(", ");
-  const lines = [
-    problem && sentence(problem),
-    suspect && ["It may differ from the source. Run ", code("imprint mirror verify")],
-    skipped_records > 0 && `${integer(skipped_records)} offsets of the source were skipped.`,
-    pending && [`The source has changed ${pending}. See `, code("imprint mirror accept")],
-  ];
-  return lines.map((line) => line && h("div", {}, line));
+function remarks({ problem, skipped_records }) {
+  return wrapped(problem, skipped_records > 0 && `${integer(skipped_records)} offsets of the source were skipped`);
 }
 
 /** @returns {Table<Mirror>} */
@@ -41,7 +39,7 @@ function newTable() {
       { title: "Topic", cell: (one) => link("topics", one.topic), sort: (one) => one.topic },
       { title: "State", cell: stateBadge, sort: (one) => one.state },
       numeric("Partitions", (one) => one.partitions),
-      numeric("Lag", (one) => one.lag_records ?? NaN),
+      { ...numeric("Lag", (one) => one.lag?.value ?? NaN), cell: (one) => (one.lag ? figure(one.lag) : UNKNOWN) },
       numeric("Behind", (one) => (one.state === "promoted" ? NaN : one.lag_ms), duration),
       { title: "Remarks", cell: remarks },
     ],
@@ -62,7 +60,7 @@ function newFindings() {
     [
       { title: "Subject", cell: (one) => `${one.subject} ${one.name}`, sort: (one) => one.name },
       { title: "Effect", cell: (one) => one.effect.replace("-", " "), sort: (one) => one.effect },
-      { title: "Finding", cell: (one) => [one.text, one.way_on].map((line) => line && h("div", {}, sentence(line))) },
+      { title: "Finding", cell: (one) => wrapped(one.text, one.way_on) },
       { title: "Stops", cell: stops },
     ],
     (one, filter) => one.text.toLowerCase().includes(filter),
@@ -79,24 +77,26 @@ export function mirrorsPage({ signal }) {
   function view(one) {
     const [table, findings] = tables.get(one.name) ?? [newTable(), newFindings()];
     tables.set(one.name, [table, findings]);
-    const { omitted } = one.verdict;
+    const { omitted, lag, lag_age_ms } = one.verdict;
+    const age = lag_age_ms !== null && h("small", {}, ` as of ${duration(lag_age_ms)} ago`);
     return [
-      ...one.problems.map((problem) => notice("warning", sentence(problem))),
       stats({
         Link: one.name,
         From: one.source,
         Topics: one.topics.join(", "),
         "Group offsets": one.checkpoint_age_ms === null ? "none yet" : `${duration(one.checkpoint_age_ms)} old`,
+        "Records a failover loses": lag ? [figure(lag), age] : UNKNOWN,
       }),
       card(
         `Mirrors of ${one.name}`,
         table.search("Filter by topic or state"),
-        table.view(one.mirrors, empty("No topic matches yet")),
+        table.view(one.mirrors, !one.hidden_mirrors && empty("No topic matches yet")),
+        one.hidden_mirrors > 0 && notice("warning", `You may not list ${plural(one.hidden_mirrors, "more mirror")}.`),
       ),
       card(
         `A switch from ${one.name} now`,
         findings.search("Filter findings"),
-        findings.view(one.verdict.findings, empty("Nothing is known to stand in its way")),
+        findings.view(one.verdict.findings, !omitted && empty("Nothing is known to stand in its way")),
         omitted > 0 && notice("warning", `${integer(omitted)} more do not fit, or are about what you may not list.`),
       ),
     ];

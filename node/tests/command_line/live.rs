@@ -7,6 +7,7 @@ mod habits;
 mod json_input;
 mod keys;
 mod links;
+mod meanwhile;
 mod positions;
 mod process;
 mod queues;
@@ -406,4 +407,34 @@ fn a_bad_flag_is_explained_in_its_own_terms() {
             says,
         );
     }
+}
+
+#[test]
+fn a_topic_with_one_replica_may_go_offline_while_the_rest_is_checked() {
+    let live = Live::start(3);
+    live.ok("topic create single -p 3 -r 1");
+    live.ok("topic create safe");
+    live.ok("member can-stop 1 --wait --allow-offline");
+    let blockers = |line: &str| {
+        let output = live.run(line, "");
+        assert_eq!(status(&output), 4, "{}", stderr(&output));
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let said = blockers("member can-stop 1");
+    assert!(
+        said.contains("single/") && said.contains("--allow-offline"),
+        "{said}"
+    );
+    let said = blockers("member can-stop 1,2 --allow-offline");
+    assert!(
+        said.contains("safe/0") && !said.contains("single/"),
+        "{said}"
+    );
+    assert_reports(&live.run("member drain 1", ""), 1, "QUORUM_AT_RISK");
+    live.ok("member drain 1 --allow-offline");
+    assert_reports(
+        &live.run("member drain 2 --allow-offline", ""),
+        1,
+        "QUORUM_AT_RISK",
+    );
 }

@@ -4,7 +4,7 @@ use super::LocalNode;
 use crate::CONTROLLER;
 use bytes::Bytes;
 use imprint_mirror::{Fetched, LogEnds};
-use imprint_node_state::controller::{ControllerState, settings::Settings};
+use imprint_node_state::controller::{ControllerState, TopicRecord, settings::Settings};
 use imprint_proto::{envelope, ids::GroupId, v1};
 use parking_lot::Mutex;
 use prost::Message;
@@ -72,6 +72,8 @@ pub(crate) struct Seen {
     /// In a copy, it has the look's age at `at`.
     pub verdict: v1::SwitchVerdict,
     pub log_ends: LogEnds,
+    /// In a copy, those of the leader's [`LinkNotes`].
+    pub source_ends: BTreeMap<u64, u64>,
 }
 
 impl Seen {
@@ -170,12 +172,34 @@ impl MirrorReport {
     /// A partition's progress. The link's survey may know of records that its leader can't fetch.
     pub(crate) fn progress(&self, link: &str, partition_id: u64) -> Option<Progress> {
         let progress = self.partitions.get(&partition_id)?;
-        let notes = self.links.get(link);
-        let surveyed = notes.and_then(|notes| notes.source_ends.get(&partition_id));
         Some(Progress {
-            source_end: progress.source_end.max(surveyed.copied()),
+            source_end: progress
+                .source_end
+                .max(self.surveyed_end(link, partition_id)),
             ..progress.clone()
         })
+    }
+
+    pub(crate) fn surveyed_end(&self, link: &str, partition_id: u64) -> Option<u64> {
+        self.links
+            .get(link)?
+            .source_ends
+            .get(&partition_id)
+            .copied()
+    }
+
+    /// The offsets from a mirror's ends to the last known ones of its source.
+    pub(crate) fn lag(&self, link: &str, topic: &TopicRecord) -> v1::Figure {
+        let of_partition = |id| {
+            let progress = self.progress(link, id);
+            let missing = match &progress {
+                Some(progress) if progress.problem.is_empty() => v1::Missing::NotSampled,
+                _ => v1::Missing::Unavailable,
+            };
+            v1::Figure::or_unknown(progress.and_then(|one| one.lag_records()), missing)
+        };
+        let partitions = topic.partitions.iter();
+        partitions.map(|one| of_partition(one.partition_id)).sum()
     }
 }
 
@@ -231,6 +255,9 @@ impl Board {
             let notes = links.entry(name.clone()).or_default();
             if notes.seen.is_empty() {
                 notes.seen = seen.encode();
+                if notes.source_ends.is_empty() {
+                    notes.source_ends.clone_from(&seen.source_ends);
+                }
             }
         }
     }

@@ -235,7 +235,7 @@ impl Mirrors {
         context: &CallContext,
     ) -> bool {
         let report = self.gather_reports(context).await;
-        let source_end = |id| report.links.get(link)?.source_ends.get(&id).copied();
+        let source_end = |id| report.surveyed_end(link, id);
         state.sections.mirrors.of_link(link).any(|(name, mirror)| {
             let mut partitions = state.topics[name].partitions.iter().zip(&mirror.partitions);
             partitions

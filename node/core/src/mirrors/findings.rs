@@ -99,7 +99,7 @@ codes! {
     KeyOrder = "key-order", [MoveGroup: None, Promote: AbandonGroup, Failover: Ignore],
         "A queue has kept messages, which need logical version 9 here.";
     Lag = "lag", [Promote: None],
-        "Records are on their way from the source. A failover loses them.";
+        "The mirrors lack records of the source, or may. A failover loses them. It has their total, and the age of that figure.";
     LeftOut = "left-out", [MoveGroup: None, Promote: AbandonGroup, Failover: Ignore],
         "A group has yet to read records that the link leaves out.";
     Link = "link", [],

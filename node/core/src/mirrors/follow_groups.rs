@@ -18,6 +18,7 @@ use imprint_node_base::{
     config::keys,
     failure::{Failure, Reason},
     request::CallContext,
+    support::btree,
 };
 use imprint_node_state::{
     consumer_groups::mirrored::{FollowGroup, STALE},
@@ -118,6 +119,7 @@ impl Mirrors {
         let selection = v1::MirrorSelection {
             link: request.link.clone(),
             topics: Vec::new(),
+            ..Default::default()
         };
         let (link, mirrors) = select_of_one_link(&state, Some(&selection))?;
         if mirrors.is_empty() {
@@ -139,8 +141,10 @@ impl Mirrors {
             )));
         }
         let unfollowed = self.unfollowed(&node_context()).await?;
+        let only = btree::set(&request.only);
         named.retain(|(name, record)| {
             unfollowed.contains_key(*name)
+                && (only.is_empty() || only.contains(name))
                 && (!record.is_moved && !record.may_be_moved || patterns.contains(name))
         });
         for (name, record) in &named {

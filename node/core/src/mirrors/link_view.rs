@@ -1,5 +1,7 @@
 //! A link as the command line and the console show it.
 
+use imprint_node_base::support::figure;
+use imprint_node_state::retention::format;
 use imprint_proto::v1::{self, link_source::Kind};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -25,6 +27,18 @@ pub fn sentence(finding: &v1::SwitchFinding, step: Option<v1::SwitchStep>) -> St
             format!("{sentence}; {} fails over anyway", stop.flag)
         }
         Some(stop) => format!("{sentence}; {} ignores that", stop.flag),
+    }
+}
+
+/// The records that a failover loses, as the object of a sentence.
+pub fn lost(records: v1::Figure, age_ms: Option<u64>) -> String {
+    let age = age_ms.map_or(String::new(), |ms| {
+        format!(" as of {} ago", format::duration(ms.saturating_mul(1000)))
+    });
+    match (records.value, records.missing().words()) {
+        (Some(count), None) => format!("{count} record(s){age}"),
+        (Some(count), Some(why)) => format!("at least {count} record(s){age} (the rest is {why})"),
+        (None, _) => format!("a number of records that is {records}"),
     }
 }
 
@@ -61,6 +75,8 @@ pub fn verdict_value(verdict: Option<&v1::SwitchVerdict>) -> Value {
             "findings": Vec::from_iter(verdict.findings.iter().map(finding)),
             "omitted": verdict.omitted,
             "source_age_ms": verdict.source_age_ms,
+            "lag": verdict.lag.map(figure::to_json),
+            "lag_age_ms": verdict.lag_age_ms,
         })
     })
 }
@@ -97,6 +113,7 @@ pub fn value(link: &v1::Link) -> Value {
             "topic": mirror.topic,
             "state": state_name(mirror.state()),
             "partitions": mirror.partitions,
+            "lag": mirror.lag.map(figure::to_json),
             "lag_records": mirror.lag_records,
             "lag_ms": mirror.lag_ms,
             "problem": mirror.problem,
@@ -124,6 +141,7 @@ pub fn value(link: &v1::Link) -> Value {
         "bytes_per_second": link.bytes_per_second,
         "checkpoint_age_ms": link.checkpoint_age_ms,
         "mirrors": Vec::from_iter(mirrors),
+        "hidden_mirrors": link.hidden_mirrors,
         "skipped": BTreeMap::from_iter(&link.skipped),
         "problems": link.problems,
         "following": following,

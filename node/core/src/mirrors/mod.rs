@@ -311,6 +311,7 @@ fn select(
     let v1::MirrorSelection {
         link,
         topics: patterns,
+        only,
     } = selection.cloned().unwrap_or_default();
     let mirrors = &state.sections.mirrors;
     check_patterns("mirrors.topics", &patterns)?;
@@ -331,6 +332,15 @@ fn select(
         )));
     }
     selected.retain(|one| patterns.is_empty() || matches_any(&patterns, &one.name));
+    if let Some(only) = only {
+        let ids = btree::set(only.topic_ids);
+        selected.retain(|one| ids.contains(&one.topic_id));
+        if selected.len() < ids.len() {
+            return Err(refused(
+                "a mirror was deleted or created again since it was listed",
+            ));
+        }
+    }
     Ok(selected)
 }
 

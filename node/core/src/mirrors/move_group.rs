@@ -28,6 +28,7 @@ pub(super) fn link_of(
     let selection = v1::MirrorSelection {
         link: request.link.clone(),
         topics: Vec::new(),
+        ..Default::default()
     };
     select_of_one_link(state, Some(&selection))
 }

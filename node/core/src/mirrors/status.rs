@@ -105,6 +105,7 @@ impl Mirrors {
             let progress = Vec::from_iter(ids.map(|id| report.progress(name, id)));
             let described = v1::Mirror {
                 topic: topic.clone(),
+                topic_id: mirror.topic_id,
                 state: mirror.state().into(),
                 partitions: partitions.len() as u32,
                 suspect: mirror.is_suspect,
@@ -120,7 +121,14 @@ impl Mirrors {
                     ),
                     ..described
                 },
-                false => with_lag(described, mirror, &progress, now_us),
+                false => {
+                    let lag = report.lag(name, &state.topics[topic]);
+                    v1::Mirror {
+                        lag: Some(lag),
+                        lag_records: lag.if_exact(),
+                        ..with_delay(described, mirror, &progress, now_us)
+                    }
+                }
             }
         };
         let following = state.following(link.first_producer_id);
@@ -147,12 +155,13 @@ impl Mirrors {
             following_age_ms: following
                 .and_then(|one| Some(now_us.saturating_sub(one.synced_us?) / 1000)),
             not_followed: state.not_followed(name),
+            hidden_mirrors: 0,
             verdict: None,
         }
     }
 }
 
-fn with_lag(
+fn with_delay(
     described: v1::Mirror,
     mirror: &MirrorRecord,
     partitions: &[Option<Progress>],
@@ -170,9 +179,6 @@ fn with_lag(
         .iter()
         .map(|progress| progress.clone().unwrap_or_default());
     v1::Mirror {
-        lag_records: lags.clone().try_fold(0_u64, |sum, progress| {
-            Some(sum.saturating_add(progress.lag_records()?))
-        }),
         lag_ms: lags
             .map(|progress| progress.lag_ms_or(mirror.current_us, now_us))
             .max()

@@ -48,7 +48,9 @@ impl Mirrors {
     ) {
         let may = |right, resource: Resource<'_>| self.node.access.may(caller, right, resource);
         let is_listed = |topic: &str| may(Right::Describe, Resource::Topic(topic));
+        let count = link.mirrors.len();
         link.mirrors.retain(|mirror| is_listed(&mirror.topic));
+        link.hidden_mirrors = (count - link.mirrors.len()) as u32;
         for mirror in &mut link.mirrors {
             if !may(Right::DescribeConfigs, Resource::Topic(&mirror.topic)) {
                 mirror.pending_settings.clear();

@@ -1,6 +1,6 @@
 //! `imprint mirror follow-group`.
 
-use super::{lines, switch::WaitReporter};
+use super::{lines, outdated, switch::WaitReporter};
 use crate::cli::{context::Context, exit::CliError, output};
 use clap::Args;
 use imprint_client::v1;
@@ -24,19 +24,23 @@ pub struct FollowGroupArgs {
 
 pub async fn run(context: &Context, args: FollowGroupArgs) -> Result<(), CliError> {
     let mirrors = context.client.mirrors();
-    let request = |dry_run| v1::FollowGroupsRequest {
+    let request = |dry_run, only: &[String]| v1::FollowGroupsRequest {
         link: args.link.clone().unwrap_or_default(),
         groups: args.groups.clone(),
         dry_run,
+        only: only.to_vec(),
     };
-    let groups = mirrors.follow_groups(request(true)).await?.groups;
+    let groups = mirrors.follow_groups(request(true, &[])).await?.groups;
     if !args.dry_run && !groups.is_empty() {
         let names = output::joined(groups.iter().map(|group| format!("{group:?}")), ", ");
         let question = format!("Replace the positions of {names} here with the source's?");
         context.confirm(&question, args.yes)?;
+        if !args.yes && mirrors.follow_groups(request(true, &[])).await?.groups != groups {
+            return Err(outdated("the groups that were used here have changed"));
+        }
         let mut waiting = WaitReporter::new(context);
         loop {
-            match mirrors.follow_groups(request(false)).await? {
+            match mirrors.follow_groups(request(false, &groups)).await? {
                 followed if followed.done => break,
                 followed => waiting.report(&followed.waiting_for, None)?,
             }

@@ -15,6 +15,7 @@ pub(super) use verdict::warn_before_deletion;
 use super::{context::Context, exit::CliError, output};
 use clap::{Args, Subcommand};
 use imprint_client::v1;
+use imprint_node_state::controller::mirrors::matches_any;
 use serde_json::json;
 
 /// What to do with a link or its mirrors.
@@ -108,6 +109,7 @@ impl Selection {
         Some(v1::MirrorSelection {
             link: self.link.clone().unwrap_or_default(),
             topics: self.topics.clone(),
+            ..Default::default()
         })
     }
 
@@ -121,26 +123,55 @@ impl Selection {
         }
     }
 
-    async fn mirrors(&self, context: &Context) -> Result<Vec<v1::Mirror>, CliError> {
-        let links = context
-            .client
-            .mirrors()
-            .list_links(v1::ListLinksRequest {
-                name: self.link.clone().unwrap_or_default(),
-            })
-            .await?
-            .links;
-        let is_named = |mirror: &v1::Mirror| {
-            self.topics.iter().any(|pattern| {
-                imprint_node_state::controller::mirrors::matches(pattern, &mirror.topic)
-            })
-        };
-        Ok(links
-            .into_iter()
-            .flat_map(|link| link.mirrors)
-            .filter(|mirror| self.topics.is_empty() || is_named(mirror))
-            .collect())
+    /// Only the mirrors with these topic ids, which a node before 0.1.9 does not tell.
+    fn only(&self, topic_ids: Vec<u64>) -> Option<v1::MirrorSelection> {
+        Some(v1::MirrorSelection {
+            only: (!topic_ids.contains(&0)).then_some(v1::MirrorIds { topic_ids }),
+            ..self.to_wire()?
+        })
     }
+
+    /// Shows the mirrors for which `describe` has a line, and asks about them. Returns the selection that was agreed to.
+    async fn agreed(
+        &self,
+        context: &Context,
+        (question, yes): (&str, bool),
+        describe: fn(&v1::Mirror) -> Option<String>,
+    ) -> Result<Option<v1::MirrorSelection>, CliError> {
+        let client = context.client.mirrors();
+        let request = v1::ListLinksRequest {
+            name: self.link.clone().unwrap_or_default(),
+        };
+        let plan = |links: &[v1::Link]| {
+            let mirrors = links.iter().flat_map(|link| &link.mirrors);
+            let named = mirrors
+                .filter(|one| self.topics.is_empty() || matches_any(&self.topics, &one.topic));
+            Vec::from_iter(named.filter_map(|one| Some((one.topic_id, describe(one)?))))
+        };
+        let links = client.list_links(request.clone()).await?.links;
+        let shown = plan(&links);
+        shown.iter().for_each(|(_, line)| output::say(line));
+        if yes {
+            return Ok(self.to_wire());
+        }
+        for hidden in links.iter().filter_map(status::hidden) {
+            output::say(&format!("{hidden}, which only --yes includes"));
+        }
+        if !shown.is_empty() {
+            context.confirm(question, false)?;
+            if plan(&client.list_links(request).await?.links) != shown {
+                return Err(outdated("the mirrors have changed"));
+            }
+        }
+        Ok(self.only(shown.iter().map(|(id, _)| *id).collect()))
+    }
+}
+
+/// The plan of a question no longer holds. Each command reads it again after the answer, since a node before 0.1.9 would not notice.
+fn outdated(change: &str) -> CliError {
+    let message =
+        format!("{change} since the question, so nothing was done: run the command again");
+    CliError::refused("STALE", &message)
 }
 
 pub async fn run(context: &Context, command: MirrorCommand) -> Result<(), CliError> {
@@ -169,14 +200,13 @@ pub async fn run(context: &Context, command: MirrorCommand) -> Result<(), CliErr
         MirrorCommand::Failover(args) => switch::fail_over(context, args).await,
         MirrorCommand::FailBack(command) => fail_back::run(context, command).await,
         MirrorCommand::Resume { mirrors, skip, yes } => {
-            if skip {
-                context.confirm("Delete the records here that lie before a gap?", yes)?;
-            }
+            let question = ("Delete the records here that lie before a gap?", yes);
+            let mirrors = match skip {
+                true => mirrors.agreed(context, question, status::stopped).await?,
+                false => mirrors.to_wire(),
+            };
             let resumed = client
-                .resume(v1::ResumeMirrorsRequest {
-                    mirrors: mirrors.to_wire(),
-                    skip,
-                })
+                .resume(v1::ResumeMirrorsRequest { mirrors, skip })
                 .await?;
             print_changed(
                 context,
@@ -186,21 +216,10 @@ pub async fn run(context: &Context, command: MirrorCommand) -> Result<(), CliErr
             )
         }
         MirrorCommand::Accept { mirrors, yes } => {
-            let pending = Vec::from_iter(
-                mirrors
-                    .mirrors(context)
-                    .await?
-                    .iter()
-                    .filter_map(status::pending),
-            );
-            if !pending.is_empty() {
-                pending.iter().for_each(|line| output::say(line));
-                context.confirm("Apply these settings? They can delete records.", yes)?;
-            }
+            let question = ("Apply these settings? They can delete records.", yes);
+            let mirrors = mirrors.agreed(context, question, status::pending).await?;
             let accepted = client
-                .accept_settings(v1::AcceptMirrorSettingsRequest {
-                    mirrors: mirrors.to_wire(),
-                })
+                .accept_settings(v1::AcceptMirrorSettingsRequest { mirrors })
                 .await?;
             print_changed(
                 context,

@@ -57,13 +57,32 @@ pub fn pending(mirror: &v1::Mirror) -> Option<String> {
     })
 }
 
-/// Also names what a failover would lack if the link follows only topics and offsets.
-pub fn describe_failover(link: &v1::Link) -> String {
-    let described = describe_for(link, Some(v1::SwitchStep::Failover));
-    match link.following {
-        Some(_) => described,
-        None => described + &not_followed(link),
+pub fn stopped(mirror: &v1::Mirror) -> Option<String> {
+    match mirror.state() {
+        v1::MirrorState::Halted => Some(format!("{} is halted: {}", mirror.topic, mirror.problem)),
+        v1::MirrorState::Sealing => Some(format!("{} is sealing", mirror.topic)),
+        _ => None,
     }
+}
+
+pub fn hidden(link: &v1::Link) -> Option<String> {
+    let v1::Link {
+        name,
+        hidden_mirrors,
+        ..
+    } = link;
+    (*hidden_mirrors > 0)
+        .then(|| format!("link {name} has {hidden_mirrors} more mirror(s) that you may not list"))
+}
+
+/// The records that a failover loses. `None` if all mirrors are promoted, and from a node before 0.1.9.
+pub fn lost(link: &v1::Link) -> Option<String> {
+    let verdict = link.verdict.as_ref()?;
+    Some(link_view::lost(verdict.lag?, verdict.lag_age_ms))
+}
+
+pub fn describe_failover(link: &v1::Link) -> String {
+    describe_for(link, Some(v1::SwitchStep::Failover))
 }
 
 fn not_followed(link: &v1::Link) -> String {
@@ -81,7 +100,7 @@ fn following(link: &v1::Link) -> Option<String> {
         .map_or("not synced yet".to_owned(), |ms| {
             format!("synced {} ago", age(ms))
         });
-    Some(lines([format!("follows {parts}: {synced}")]) + &not_followed(link))
+    Some(format!("follows {parts}: {synced}"))
 }
 
 fn promoted_offsets(mirror: &v1::Mirror) -> Option<String> {
@@ -117,7 +136,7 @@ fn describe_for(link: &v1::Link, step: Option<v1::SwitchStep>) -> String {
         "TOPIC" => mirror.topic,
         "STATE" => link_view::state_name(mirror.state()),
         "PARTITIONS" => mirror.partitions,
-        "LAG" => or_dash(mirror.lag_records),
+        "LAG" => mirror.lag.map_or_else(|| or_dash(mirror.lag_records), |lag| lag.to_string()),
         "BEHIND" => or_dash(is_live(mirror).then(|| age(mirror.lag_ms))),
     };
     let notes = link.mirrors.iter().flat_map(|mirror| {
@@ -137,7 +156,10 @@ fn describe_for(link: &v1::Link, step: Option<v1::SwitchStep>) -> String {
         .then(|| format!("excludes {}", link.excluded_topics.join(", ")));
     lines([title])
         + &mirrors
-        + &following(link).unwrap_or_default()
+        + &lines(hidden(link))
+        + &lines(lost(link).map(|records| format!("a failover loses {records}")))
+        + &lines(following(link))
+        + &not_followed(link)
         + &lines(excluded)
         + &lines(notes.flatten().chain(skipped))
         + &findings(link, step)
@@ -148,6 +170,7 @@ fn findings(link: &v1::Link, step: Option<v1::SwitchStep>) -> String {
     // Other lines have these.
     let is_told = |one: &v1::SwitchFinding| match one.subject() {
         v1::SwitchSubject::Right => one.code == Code::NotFollowed.name(),
+        _ if one.code == Code::Lag.name() => lost(link).is_some(),
         _ => one.code == Code::DeletedHere.name() && link.skipped.contains_key(&one.name),
     };
     let mut found = link.verdict.clone().unwrap_or_default();

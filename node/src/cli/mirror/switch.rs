@@ -1,6 +1,6 @@
 //! `imprint mirror verify`, `promote` and `failover`. The first two repeat their call until it is done.
 
-use super::{Selection, lines, status, verdict};
+use super::{Selection, lines, outdated, status, verdict};
 use crate::cli::{context::Context, exit::CliError, output, progress::Progress, units};
 use clap::Args;
 use imprint_client::v1::{self, SwitchStep, preview_switch_request::Step};
@@ -308,19 +308,29 @@ pub async fn fail_over(context: &Context, args: FailoverArgs) -> Result<(), CliE
         answer => (answer?, None),
     };
     if !args.dry_run {
+        let mut failover = request(false, false);
         if !args.yes {
             status::describe_failover(&link)
                 .lines()
                 .for_each(output::say);
+            let promoted = link
+                .mirrors
+                .iter()
+                .filter(|one| one.state() == v1::MirrorState::Promoted);
+            let question = format!(
+                "Stop copying {} topic(s) for good? That loses {}, and groups repeat work.",
+                link.mirrors.len() - promoted.count(),
+                status::lost(&link).as_deref().unwrap_or("the lag")
+            );
+            context.confirm(&question, false)?;
+            if let Some(change) = change_since(&link, &ask(request(true, false)).await?) {
+                return Err(outdated(&change));
+            }
+            failover.mirrors = args
+                .mirrors
+                .only(link.mirrors.iter().map(|one| one.topic_id).collect());
         }
-        context.confirm(
-            &format!(
-                "Stop copying {} topic(s) for good? The lag is lost, and groups repeat work.",
-                link.mirrors.len()
-            ),
-            args.yes,
-        )?;
-        link = ask(request(false, false)).await?;
+        link = ask(failover).await?;
     }
     output::document(
         context.format,
@@ -342,6 +352,43 @@ pub async fn fail_over(context: &Context, args: FailoverArgs) -> Result<(), CliE
     )?;
     let refusal = refusal.filter(|_| !only_brings_back_topics(&link));
     refusal.map_or(Ok(()), |error| Err(error.into()))
+}
+
+/// What a failover would do `now` beyond what its question has `shown`. Warnings may come with time alone, so they do not count.
+fn change_since(shown: &v1::Link, now: &v1::Link) -> Option<String> {
+    let mirrors = |link: &v1::Link| {
+        Vec::from_iter(
+            link.mirrors
+                .iter()
+                .map(|one| (one.topic.clone(), one.topic_id)),
+        )
+    };
+    if mirrors(shown) != mirrors(now) {
+        return Some("the selected mirrors have changed".to_owned());
+    }
+    let most = |mirror: &v1::Mirror| mirror.lag_records.unwrap_or(u64::MAX);
+    let mut pairs = shown.mirrors.iter().zip(&now.mirrors);
+    if let Some((grown, _)) = pairs.find(|(before, after)| most(after) > most(before)) {
+        return Some(format!(
+            "the lag of {} has grown, or become unknown,",
+            grown.topic
+        ));
+    }
+    let known = shown.verdict.iter().flat_map(|verdict| &verdict.findings);
+    let known = btree::set(known.map(|one| (&one.code, &one.name)));
+    let counts = |one: &v1::SwitchFinding| {
+        one.code == Code::PutBack.name()
+            || one
+                .stops
+                .iter()
+                .any(|stop| stop.step() == SwitchStep::Failover)
+    };
+    let mut findings = now.verdict.iter().flat_map(|verdict| &verdict.findings);
+    let new = findings.find(|one| counts(one) && !known.contains(&(&one.code, &one.name)))?;
+    Some(format!(
+        "the finding {} about {:?} has appeared",
+        new.code, new.name
+    ))
 }
 
 /// The flags without which a failover refuses.

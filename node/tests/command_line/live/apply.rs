@@ -1,5 +1,6 @@
 //! `imprint topic apply`.
 
+use super::meanwhile::{assert_ended, confirm_after};
 use super::*;
 
 fn orders(partitions: u32, config: Value) -> String {
@@ -33,7 +34,7 @@ fn a_file_creates_grows_and_changes_topics_and_does_not_delete_unasked() {
     assert_eq!(
         apply(&orders(
             3,
-            json!({ "retention_ms": "30d", "segment_ms": "1h" })
+            json!({ "retention_ms": "30d", "segment_ms": "1h", "min.insync.replicas": 1 })
         )),
         "topic orders: grew to 3 partitions\ntopic orders: set retention_ms=30d segment_ms=1h\n"
     );
@@ -282,4 +283,94 @@ fn kafkas_and_helms_values_are_translated() {
         let file = orders(1, json!({ "retention.ms": value }));
         assert_reports(&live.run("topic apply -", &file), 2, value);
     }
+}
+
+#[test]
+fn a_setting_that_left_the_file_is_named_and_pruned_to_the_value_of_a_new_topic() {
+    let defaults = [("topics.default_retention", "7d")];
+    let live = Live::start_at(&dev::ports(1, true).unwrap(), &defaults);
+    let bare = orders(1, json!({}));
+    live.pipe("topic apply -", &bare);
+    assert_eq!(
+        live.pipe("topic apply -", &bare),
+        "topic orders: up to date\n"
+    );
+    let new = state(&live);
+    let config = json!({ "retention.ms": "30d", "retention.bytes": "1GiB", "segment.bytes": "1MiB", "min.insync.replicas": 1 });
+    live.pipe("topic apply -", &orders(1, config));
+    let configured = state(&live);
+
+    let said = live.pipe("topic apply -", &bare);
+    assert!(
+        said.contains("retention_ms=30d")
+            && said.contains("--prune")
+            && !said.contains("up to date"),
+        "{said}"
+    );
+    let listed: Value = serde_json::from_str(&live.pipe("topic apply - -o json", &bare)).unwrap();
+    assert_eq!(
+        Vec::from_iter(listed[0]["unlisted"].as_object().unwrap().keys()),
+        [
+            "kafka.min.insync.replicas",
+            "retention_bytes",
+            "retention_ms",
+            "segment_bytes"
+        ]
+    );
+    let said = live.pipe("topic apply - --prune --dry-run", &bare);
+    assert!(said.contains("set retention_ms=7d"), "{said}");
+    assert_eq!(state(&live), configured);
+    live.pipe("topic apply - --prune", &bare);
+    assert_eq!(state(&live), new);
+    assert_eq!(
+        live.pipe("topic apply - --prune", &bare),
+        "topic orders: up to date\n"
+    );
+}
+
+#[test]
+fn pruning_deletes_nothing_unasked_and_leaves_the_protection_and_the_partitioner() {
+    let defaults = [("topics.default_retention_bytes", "64KiB")];
+    let live = Live::start_at(&dev::ports(1, true).unwrap(), &defaults);
+    live.ok("topic create orders --set retention.bytes=1GiB --set segment.bytes=64KiB --set partitioner=crc32");
+    for _ in 0..5 {
+        live.pipe("produce orders", &format!("{:60000}\n", 0));
+    }
+    let file = orders(1, json!({ "segment.bytes": "64KiB" }));
+    assert_reports(&live.run("topic apply - --prune", &file), 1, "pass --yes");
+    live.pipe("topic apply - --prune --yes", &file);
+    live.ok("topic alter orders --set protected=true");
+    let said = live.pipe("topic apply - --prune", &file);
+    assert!(said.contains("stays protected"), "{said}");
+    let (_, settings) = state(&live);
+    for (name, value) in [
+        ("retention_bytes", "65536"),
+        ("protected", "true"),
+        ("partitioner", "crc32"),
+    ] {
+        assert_eq!(settings[name], value, "{name}");
+    }
+}
+
+#[test]
+fn a_confirmed_deletion_does_not_reach_a_topic_that_was_created_again() {
+    let (live, file) = (Live::start(1), tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(&file, orders(1, json!({ "retention.ms": "30ms" }))).unwrap();
+    let apply = format!("topic apply {}", file.path().display());
+    let fill = || {
+        live.ok("topic create orders");
+        live.pipe("produce orders", "a\n");
+    };
+    fill();
+    let refused = confirm_after(&live, &apply, || {
+        live.ok("topic delete orders --yes");
+        fill();
+    });
+    assert_ended(refused, 1, "error");
+    assert_eq!(state(&live).1["retention_ms"], Value::Null);
+    assert_ended(
+        confirm_after(&live, &apply, || {}),
+        0,
+        "set retention_ms=30ms",
+    );
 }

@@ -2,6 +2,8 @@
 
 mod defaults;
 mod drills;
+mod questions;
+mod totals;
 
 use super::*;
 use imprint_corpus::eventually;
@@ -38,6 +40,31 @@ impl Sites {
         }
     }
 
+    /// Both require logins, so that the source can deny the link a right.
+    fn start_with_logins() -> Sites {
+        const PASSWORD: &str = "correct horse";
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, PASSWORD).unwrap();
+        let logins = [
+            ("auth.required", "true"),
+            ("auth.admin_password_file", file.path().to_str().unwrap()),
+        ];
+        let mut sites = Sites::start_with(&logins);
+        sites.source = Live::start_at(&dev::ports(1, true).unwrap(), &logins);
+        (sites.source.login, sites.here.login) =
+            (Some(("admin", PASSWORD)), Some(("admin", PASSWORD)));
+        let source = &sites.source;
+        source.ok("topic create a b");
+        source.ok("user create link --no-password");
+        source.ok("acl grant link backup --cluster");
+        let token = source.ok("user token create link");
+        let main = format!("imprint = '{}'\ntoken = '{}'", source.server, token.trim());
+        std::fs::write(sites.files.path().join("main.toml"), main).unwrap();
+        // The password's file must last until the administrator exists.
+        sites.here.ok("topic list");
+        sites
+    }
+
     /// Links them, and waits until the mirrors have their group offsets.
     fn link(&self, topics: &str) {
         self.here.ok(&format!(
@@ -69,6 +96,12 @@ impl Sites {
         let lost = self.files.path().join("lost.toml");
         std::fs::rename(self.files.path().join("main.toml"), lost).unwrap();
         self.until_says("mirror status", "the source was last seen");
+    }
+
+    /// The link still sees the topic's ends, but can no longer read it. Needs logins.
+    fn hold_back(&self, topic: &str) {
+        self.source.ok(&format!("acl deny * read --topic {topic}"));
+        self.until_says("mirror status", &format!("mirror {topic}/0 is"));
     }
 
     fn until_says(&self, line: &str, text: &str) {

@@ -11,6 +11,12 @@ pub(super) fn waits_for(topic: &str, cause: &str) -> String {
     format!("they wait for topic {topic:?}, which may hold their output: {cause}")
 }
 
+fn first_of(problems: &[String], what: &str) -> Vec<String> {
+    let (first, more) = problems.split_at(problems.len().min(MAX_PROBLEMS));
+    let more = (!more.is_empty()).then(|| format!("it has {} more {what}", more.len()));
+    first.iter().cloned().chain(more).collect()
+}
+
 impl LinkTask {
     /// A stall is reported only while the link has a mirror that is not promoted.
     pub(super) fn publish_notes(&self) {
@@ -29,8 +35,12 @@ impl LinkTask {
             ..0,
             lasting.map(|text| format!("group offsets are not copied: {text}")),
         );
-        notes.problems.extend(self.refused_groups.iter().cloned());
-        notes.problems.truncate(MAX_PROBLEMS);
+        // A failover looks for the groups among these, so other problems must not displace them.
+        notes.problems = first_of(&notes.problems, "problem(s)");
+        notes.problems.extend(first_of(
+            &self.refused_groups,
+            "group(s) whose offsets are not copied",
+        ));
         self.mirrors
             .node
             .mirrors

@@ -11,7 +11,8 @@ pub(super) fn readers_without_group(case: &Case<'_>, _: &Here) -> Vec<Finding> {
             limits.bytes.is_some() || limits.age_us.is_some() && mirror.is_from_kafka()
         })
     };
-    let warns = matches!(case.ask, Ask::Promote(_) | Ask::Failover(_)) && has_excess();
+    let warns =
+        matches!(case.ask, Ask::Status | Ask::Promote(_) | Ask::Failover(_)) && has_excess();
     Vec::from_iter(warns.then(|| {
         let (link, text) = ((Subject::Link, case.link), READERS_WARNING.to_owned());
         Finding::new(Code::Excess, link, Effect::Loses, text)

@@ -52,6 +52,7 @@ const RULES: &[Rule] = &[
     settings::unprotected,
     topics::suspect,
     topics::refused_trim,
+    topics::lag,
     topics::behind,
     groups::further_here,
     groups::own_positions,
@@ -77,6 +78,7 @@ const SOURCE_RULES: &[fn(&Case<'_>, &SourceFacts<'_>) -> Vec<Finding>] = &[
 pub(super) enum Ask<'a> {
     /// Gets only the problems, from what this node knows. It is asked often.
     Health,
+    /// Gets all that the dry run of a failover would, so that nobody decides by less.
     Status,
     /// Gets only the records that the source does not show.
     Verify,
@@ -115,7 +117,7 @@ pub(super) struct Here {
     pub own: Option<Result<Vec<v1::BackupGroup>, Failure>>,
     /// The groups and queues that no link's copy replaces, if a rule needs them.
     pub unfollowed: Option<Result<LocalGroups, Failure>>,
-    /// For a failover, those of them that have members or that the caller may not change, with the reason.
+    /// For a failover and the status, those of them that have members or that the caller may not change, with the reason.
     pub held: BTreeMap<String, String>,
 }
 
@@ -290,12 +292,16 @@ fn judge(case: &Case<'_>, here: &Here) -> Verdict {
             finding.stops[at].is_overridden = case.ask.overrides(finding, &finding.stops[at]);
         }
     }
+    let has_loss = matches!(case.ask, Ask::Status | Ask::Failover(_)) && !case.mirrors.is_empty();
+    let (lag, lag_age_ms) = has_loss.then(|| topics::loss(case, here)).unzip();
     Verdict::new(
         case.ask.step(),
         v1::SwitchVerdict {
             findings,
             omitted,
             source_age_ms,
+            lag,
+            lag_age_ms: lag_age_ms.flatten(),
         },
     )
 }
@@ -360,6 +366,8 @@ impl Mirrors {
                 (Ask::Failover(_), Some(Ok(used))) => {
                     Box::pin(self.held(&case, used, caller)).await
                 }
+                // Whoever reads the status may not be the one who fails over.
+                (Ask::Status, Some(Ok(used))) => Box::pin(self.held(&case, used, &context)).await,
                 _ => BTreeMap::new(),
             },
             unfollowed,

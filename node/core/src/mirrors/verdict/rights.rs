@@ -27,18 +27,14 @@ pub(super) fn findings(case: &Case<'_>, here: &Here) -> Vec<Finding> {
     }
     let mut findings = Vec::from_iter(deleted_topics(case));
     let mut followings = case.state.sections.standby.links.iter();
-    match followings.find(|(id, one)| one.link == case.link && !case.state.has_ended(**id, one)) {
-        Some((_, following)) => {
-            findings.extend(outdated(case, following, here));
-            findings.extend(fences(case, following));
-            findings
-                .extend(unwritable(case).filter(|_| following.spec.users && here.requires_login));
-            findings.extend(not_followed(case, following.spec.is_default));
-        }
-        // That is no news in the status of a link that was never meant to follow them.
-        None if matches!(case.ask, Ask::Status) => {}
-        None => findings.extend(not_followed(case, false)),
+    let following =
+        followings.find(|(id, one)| one.link == case.link && !case.state.has_ended(**id, one));
+    if let Some((_, following)) = following {
+        findings.extend(outdated(case, following, here));
+        findings.extend(fences(case, following));
+        findings.extend(unwritable(case).filter(|_| following.spec.users && here.requires_login));
     }
+    findings.extend(not_followed(case));
     findings
 }
 
@@ -67,7 +63,7 @@ fn deleted_topics(case: &Case<'_>) -> impl Iterator<Item = Finding> {
 }
 
 /// A promotion brings the settings of queues itself.
-fn not_followed(case: &Case<'_>, is_default: bool) -> Vec<Finding> {
+fn not_followed(case: &Case<'_>) -> Vec<Finding> {
     let finding = |what| {
         about_rights(
             case,
@@ -77,10 +73,8 @@ fn not_followed(case: &Case<'_>, is_default: bool) -> Vec<Finding> {
         )
     };
     let mut all = case.state.not_followed(case.link);
-    match case.ask {
-        Ask::Promote(_) => all.retain(|what| what != Following::QUEUE_SETTINGS && !is_needed(what)),
-        Ask::Status if is_default => all.retain(|what| what != Following::USERS),
-        _ => {}
+    if matches!(case.ask, Ask::Promote(_)) {
+        all.retain(|what| what != Following::QUEUE_SETTINGS && !is_needed(what));
     }
     all.into_iter().map(finding).collect()
 }

@@ -107,6 +107,8 @@ impl Verdict {
             omitted: self.all.omitted + (self.all.findings.len() - findings.len()) as u32,
             findings,
             source_age_ms: self.all.source_age_ms,
+            lag: self.all.lag,
+            lag_age_ms: self.all.lag_age_ms,
         }
     }
 }

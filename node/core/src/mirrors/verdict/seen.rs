@@ -42,7 +42,7 @@ pub(super) fn lasting(before: Option<&LogEnds>, now: &LogEnds) -> LogEnds {
     topics.collect()
 }
 
-fn last_look(case: &Case<'_>) -> v1::SwitchVerdict {
+pub(super) fn last_look(case: &Case<'_>) -> v1::SwitchVerdict {
     let notes = case.report.links.get(case.link);
     let seen = notes.and_then(|notes| v1::SwitchVerdict::decode(notes.seen.clone()).ok());
     seen.unwrap_or_default()
@@ -164,6 +164,7 @@ impl Mirrors {
                     at: Instant::now(),
                     verdict,
                     log_ends: LogEnds::new(),
+                    source_ends: notes.source_ends,
                 };
                 self.node.mirrors.seen.lock().insert(name, copy);
             }
@@ -228,6 +229,7 @@ impl Mirrors {
                 at,
                 verdict,
                 log_ends,
+                source_ends: Default::default(),
             },
         );
     }

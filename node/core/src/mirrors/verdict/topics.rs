@@ -1,8 +1,9 @@
 //! The rules about the state of the mirrors.
 
-use super::{Ask, Case, Code, Effect, Finding, Here, Step, Subject};
-use crate::mirrors::sync::HaltKind;
-use imprint_node_state::controller::{mirrors::MirrorRecord, protection};
+use super::{Ask, Case, Code, Effect, Finding, Here, Step, Subject, seen};
+use crate::mirrors::{link_view, sync::HaltKind};
+use imprint_node_state::controller::protection;
+use imprint_proto::v1::Figure;
 use imprint_raft::planted::Bug;
 
 /// A mirror that has caught up once is a problem from this lag on.
@@ -16,12 +17,8 @@ pub(super) fn offsets_ahead(case: &Case<'_>, _: &Here) -> Vec<Finding> {
         return Vec::new();
     }
     let mirrors = case.state.sections.mirrors.of_link(case.link);
-    // The status shows a first copy as the mirror's state.
-    let is_shown = |mirror: &MirrorRecord| {
-        !mirror.is_promoted() && (case.ask.step().is_some() || !mirror.is_copying)
-    };
     let doubts = mirrors
-        .filter(|(_, mirror)| is_shown(mirror))
+        .filter(|(_, mirror)| !mirror.is_promoted())
         .filter_map(|(topic, mirror)| {
             let flags = [
                 (mirror.halt.is_some(), "halted"),
@@ -133,12 +130,46 @@ pub(super) fn refused_trim(case: &Case<'_>, _: &Here) -> Vec<Finding> {
     refusing.collect()
 }
 
-/// Names the first partition of each topic that is held up, and sums up the ordinary lag.
+/// The records that a failover loses, and the age in milliseconds of the oldest end at the source that they count to.
+pub(super) fn loss(case: &Case<'_>, here: &Here) -> (Figure, Option<u64>) {
+    let (report, look_ms) = (case.report, seen::last_look(case).source_age_ms);
+    let (mut lags, mut age_ms) = (Vec::new(), None);
+    for (name, mirror) in case.records() {
+        let topic = &case.state.topics[name];
+        lags.push(report.lag(case.link, topic));
+        for id in topic.partitions.iter().map(|one| one.partition_id) {
+            let progress = report.progress(case.link, id);
+            let Some(progress) = progress.filter(|one| one.source_end.is_some()) else {
+                continue;
+            };
+            // A survey keeps the former end of a partition that does not answer.
+            let surveyed_ms = report.surveyed_end(case.link, id).and(look_ms);
+            let surveyed_ms = surveyed_ms.map_or(u64::MAX, |ms| ms.max(progress.problem_ms));
+            let copied_ms = progress.lag_ms_or(mirror.current_us, here.now_us);
+            age_ms = age_ms.max(Some(copied_ms.min(surveyed_ms)));
+        }
+    }
+    (lags.into_iter().sum(), age_ms)
+}
+
+pub(super) fn lag(case: &Case<'_>, here: &Here) -> Vec<Finding> {
+    if case.is_under_way() || matches!(case.ask, Ask::Health) {
+        return Vec::new();
+    }
+    let (records, age_ms) = loss(case, here);
+    Vec::from_iter((records != Figure::exact(0)).then(|| {
+        let text = format!("a failover loses {}", link_view::lost(records, age_ms));
+        Finding::new(Code::Lag, (Subject::Link, case.link), Effect::Loses, text)
+            .delays(Step::Promote)
+    }))
+}
+
+/// Names the first partition of each topic that is held up.
 pub(super) fn behind(case: &Case<'_>, here: &Here) -> Vec<Finding> {
     if case.is_under_way() {
         return Vec::new();
     }
-    let (mut findings, mut lag) = (Vec::new(), 0_u64);
+    let mut findings = Vec::new();
     for (name, mirror) in case.records().filter(|(_, mirror)| mirror.follows()) {
         let mut held = Vec::new();
         for (index, partition) in case.state.topics[name].partitions.iter().enumerate() {
@@ -149,9 +180,8 @@ pub(super) fn behind(case: &Case<'_>, here: &Here) -> Vec<Finding> {
             let lag_ms = progress.lag_ms_or(mirror.current_us, here.now_us);
             let is_late = progress.problem_ms >= MAX_FAILING_MS
                 || !mirror.is_copying && progress.lag_ms.is_some() && lag_ms >= MAX_LAG_MS;
-            match is_late || !progress.problem.is_empty() {
-                true => held.push((is_late, index, Some((progress, lag_ms)))),
-                false => lag = lag.saturating_add(progress.lag_records().unwrap_or(0)),
+            if is_late || !progress.problem.is_empty() {
+                held.push((is_late, index, Some((progress, lag_ms))));
             }
         }
         let first = held.iter().min_by_key(|(is_late, ..)| !is_late);
@@ -177,19 +207,15 @@ pub(super) fn behind(case: &Case<'_>, here: &Here) -> Vec<Finding> {
                 )
             }
         };
+        let text = match held.len() - 1 {
+            0 => text,
+            more => format!("{text}; {more} more of its partitions are held up"),
+        };
         let finding = Finding::new(Code::Behind, (Subject::Topic, name), Effect::Loses, text);
         findings.push(
             finding
                 .delays(Step::Promote)
                 .when(*is_late, Finding::in_health),
-        );
-    }
-    if lag > 0 {
-        let text =
-            format!("{lag} record(s) are on their way from the source, which a failover loses");
-        findings.push(
-            Finding::new(Code::Lag, (Subject::Link, case.link), Effect::Loses, text)
-                .delays(Step::Promote),
         );
     }
     findings

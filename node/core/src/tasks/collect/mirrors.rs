@@ -18,11 +18,12 @@ const STATES: [MirrorState; 5] = [
 ];
 
 pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result {
-    let (state, report, now_us) = (
+    let (state, mut report, now_us) = (
         core.controller(),
         core.node.mirror_report(),
         core.parts.clock.now_micros(),
     );
+    core.node.mirrors.add_last_looks(&mut report.links);
     let mirrors = &state.sections.mirrors;
     let (mut records, mut seconds, mut topics, mut suspect, mut ages) =
         (Vec::new(), Vec::new(), Vec::new(), Vec::new(), Vec::new());
@@ -54,7 +55,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
             .filter(|(_, mirror)| !mirror.is_promoted())
         {
             for (index, partition) in state.topics[name].partitions.iter().enumerate() {
-                if let Some(progress) = report.partitions.get(&partition.partition_id) {
+                if let Some(progress) = report.progress(link, partition.partition_id) {
                     let labels = [
                         ("link", link.clone()),
                         ("topic", name.clone()),

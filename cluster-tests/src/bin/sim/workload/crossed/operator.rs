@@ -270,6 +270,7 @@ pub async fn promote(actor: Actor, host: Host) {
         mirrors: Some(v1::MirrorSelection {
             link: LINK.into(),
             topics: Vec::new(),
+            ..Default::default()
         }),
         accept_aborted: true,
         abandon_groups: vec!["*".into()],

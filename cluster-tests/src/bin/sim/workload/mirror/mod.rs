@@ -359,6 +359,7 @@ impl Run {
                         let mirrors = Some(v1::MirrorSelection {
                             link: LINK.into(),
                             topics: vec![topic.into()],
+                            ..Default::default()
                         });
                         _ = self
                             .actor
@@ -401,6 +402,7 @@ impl Run {
             mirrors: Some(v1::MirrorSelection {
                 link: LINK.into(),
                 topics: vec![topic.into()],
+                ..Default::default()
             }),
             last_bytes: 0,
         };

@@ -93,6 +93,7 @@ pub async fn run(run: &Run, host: Host) {
         mirrors: Some(v1::MirrorSelection {
             link: "standby".into(),
             topics: Vec::new(),
+            ..Default::default()
         }),
         ..Default::default()
     };

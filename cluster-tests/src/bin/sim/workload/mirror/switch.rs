@@ -88,6 +88,7 @@ impl Run {
         Some(v1::MirrorSelection {
             link: LINK.into(),
             topics: topics.iter().map(|topic| topic.to_string()).collect(),
+            ..Default::default()
         })
     }
 

@@ -9,7 +9,6 @@ use imprint_node_base::{
     failure::Failure,
     request::CallContext,
     support::{btree, fan_out::join_all},
-    version::MEMBERSHIP,
 };
 use imprint_node_state::{
     controller::{

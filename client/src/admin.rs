@@ -13,6 +13,8 @@ use tokio::time::Instant;
 
 /// Added to the deadline of a call that follows a verification.
 const POLL_WAIT: Duration = Duration::from_secs(5);
+/// Added to the deadline of a review, which waits this long for partitions and coordinators that do not answer.
+const REVIEW_WAIT: Duration = Duration::from_secs(6);
 /// The time of a verification at a server that does it in one call, unless the caller gives one.
 const VERIFY_WAIT: Duration = Duration::from_secs(600);
 
@@ -543,6 +545,31 @@ impl Admin {
                 return Ok(verified);
             }
         }
+    }
+
+    /// The dry run of a change: what to show to a person, and the plan for [`Admin::confirm`].
+    ///
+    /// # Errors
+    /// Those of the change's own call, also if only one partition would fail, or the code `Unimplemented` from a server before 0.1.9.
+    pub async fn review(&self, change: v1::Change) -> Result<v1::ReviewResponse, ClientError> {
+        let request = v1::ReviewRequest {
+            change: Some(change),
+        };
+        let policy = Policy {
+            wait: REVIEW_WAIT,
+            ..self.policy()
+        };
+        self.client.ask_with(request, policy).await
+    }
+
+    /// Carries out a plan of [`Admin::review`]. It is not repeated after an unknown outcome.
+    ///
+    /// # Errors
+    /// `STALE` if the plan no longer holds, or those of [`Admin::review`]. Also check the `reason` of each partition in the result.
+    pub async fn confirm(&self, plan: v1::Plan) -> Result<v1::ConfirmResponse, ClientError> {
+        let request = v1::ConfirmRequest { plan: Some(plan) };
+        let policy = Policy::once().large_replies(&self.client);
+        self.client.ask_with(request, policy).await
     }
 
     fn policy(&self) -> Policy {

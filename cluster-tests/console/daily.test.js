@@ -106,9 +106,7 @@ test("a topic is created and messages are produced only after a confirmation, an
   await press(page, "Create topic");
   await fill(page, { name: "made", partitions: "3", settings: `${MARKUP}x=1` });
   await press(page, "Review");
-  await press(page, "Confirm");
   await see(page.getByRole("alert"), /unknown setting "<img src/i);
-  await press(page, "Back");
   await fill(page, { settings: "retention.ms=2d\ncleanup.policy=compact" });
   await screenshot(page, "create-topic");
   await press(page, "Review");
@@ -177,8 +175,8 @@ test("a reset shows the new offsets first, and is refused while a member reads",
   await see(page, "orders: 0–1");
   await press(page, "Reset offsets");
   await press(page, "Review");
-  await see(page, "Cannot reset 2 partitions");
-  assert.ok(await page.getByText("Confirm").isDisabled());
+  await see(page, "Cannot reset 2 of 2 partition(s)");
+  await hasCount(page.getByRole("button", { name: "Confirm" }), 0);
   consumer.kill();
 });
 
@@ -266,7 +264,6 @@ test("a user without the rights is told so on each page, and changes nothing", a
   await press(page, "Create topic");
   await fill(page, { name: "denied" });
   await press(page, "Review");
-  await press(page, "Confirm");
   await see(page.getByRole("alert"), "lacks the create right");
   await isAudited(/lacks the create right.*user="?viewer.*PERMISSION_DENIED/);
   assert.doesNotMatch(await cluster.run("topic list"), /denied/);

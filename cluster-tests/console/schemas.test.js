@@ -142,7 +142,7 @@ test("the cluster's settings change after a review that names the risk", async (
 test("settings, groups and topics change only after saying what is deleted", async (page) => {
   await open(page, "groups/idle");
   await press(page, "Delete group");
-  await see(card(page, "Offsets that are deleted"), "doomed");
+  await see(page.locator(".review"), "doomed");
   await review(page, "delete-group");
   await press(page, "Confirm");
   await see(page, "Deleted the group");
@@ -175,7 +175,7 @@ test("settings, groups and topics change only after saying what is deleted", asy
   await see(page, "That is not the name doomed");
   await fill(page, { name: "doomed" });
   await press(page, "Review");
-  await see(card(page, "What is deleted"), "billing");
+  await see(page.locator(".review"), "billing");
   await review(page, "delete-topic");
   await press(page, "Confirm");
   await press(page, "Back to the topics");

@@ -1,11 +1,11 @@
 // The dialog of every action: a form, a review of what will happen, and the result. Nothing changes before the confirmation.
 
 /** @import { Content } from "./dom.js" */
-/** @import { Session } from "./types.js" */
-import { ApiError } from "./api.js";
+/** @import { Reset, Session } from "./types.js" */
+import { ApiError, post } from "./api.js";
 import { h, redraw } from "./dom.js";
-import { sentence } from "./format.js";
-import { code, dialog, empty, notice } from "./widgets.js";
+import { figure, sentence, size } from "./format.js";
+import { code, dialog, empty, facts, notice } from "./widgets.js";
 
 /**
  * @typedef {object} Review
@@ -18,6 +18,28 @@ import { code, dialog, empty, notice } from "./widgets.js";
  * @property {() => Content} [form] Without one, the review comes first.
  * @property {() => Promise<Review> | Review} review
  */
+
+/**
+ * The node's review of a change. Confirm sends its plan back, and the node carries out that or nothing.
+ * @param {object} change
+ * @param {AbortSignal} signal
+ * @param {(resets: Reset[]) => Promise<Content> | Content} done Returns the result.
+ * @param {(resets: Reset[]) => Content} [table]
+ * @returns {Promise<Review>}
+ */
+export async function planned(change, signal, done, table) {
+  const { plan, question, warnings, resets, facts: all } = await post("review", change, signal);
+  /** @type {[string, string][]} */
+  const rows = all.map(({ name, count, bytes, text }) => [
+    name,
+    [count && figure(count), bytes && figure(bytes, size), text].filter(Boolean).join(": "),
+  ]);
+  const notices = warnings.map((text) => notice("warning", sentence(text)));
+  return {
+    summary: [h("p", {}, question), notices, h("div.card", {}, facts(rows)), table?.(resets)].flat(),
+    apply: async () => done(await post("confirm", { plan }, signal)),
+  };
+}
 
 export class Action {
   /** @type {Steps | undefined} */

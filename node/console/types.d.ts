@@ -38,17 +38,12 @@ export interface Posts {
     undecoded: number;
     undecoded_why: string;
   };
-  "create-topic": { warnings: string[] };
   produce: { partition: number; offset: string };
-  "reset-group": Reset[];
-  /** What the new settings delete, if it is a dry run. */
-  "update-topic": { deletes: string[]; deletes_stored: boolean };
-  "update-cluster-config": ClusterConfig;
-  "delete-topic": object;
-  "delete-group": object;
-  grant: object;
-  revoke: { revoked: boolean };
+  review: { plan: string; question: string; facts: Fact[]; warnings: string[]; resets: Reset[] };
+  confirm: Reset[];
 }
+
+export type Fact = { name: string; count: Figure | null; bytes: Figure | null; text: string };
 
 export interface Session {
   /** Null without authentication. */
@@ -322,9 +317,8 @@ export interface Reset {
   partition: number;
   from: string | null;
   to: string;
-  /** Of a queue, which finishes messages out of order. */
-  replayed: string | null;
-  skipped: string | null;
+  replayed: number | null;
+  skipped: number | null;
   /** Where a time lies by each clock, if that is known. */
   by_server_time: string | null;
   by_record_time: string | null;
@@ -349,8 +343,6 @@ export interface NodeSetting {
 
 export interface ClusterConfig {
   settings: ClusterSetting[];
-  /** What a change may delete or expose. */
-  risks: string[];
   may_be_stale: boolean;
 }
 

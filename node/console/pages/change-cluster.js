@@ -1,13 +1,12 @@
-// The action that changes the cluster's settings.
+// The action that changes the cluster's settings, and the steps that it shares with a topic's.
 
 /** @import { Remote } from "../api.js" */
 /** @import { Context } from "../main.js" */
 /** @import { Responses } from "../types.js" */
-import { Action } from "../action.js";
-import { ApiError, post } from "../api.js";
+import { Action, planned } from "../action.js";
 import { h } from "../dom.js";
 import { Form, pairs } from "../form.js";
-import { facts, notice } from "../widgets.js";
+import { notice } from "../widgets.js";
 
 /**
  * @param {Context} context
@@ -15,33 +14,32 @@ import { facts, notice } from "../widgets.js";
  */
 export function changeClusterAction({ session, signal }, config) {
   return new Action(session, "Change settings", () => {
-    const inForce = new Map(config.data?.settings.map((one) => [one.name, one.value]));
-    const before = new Map(config.data?.settings.filter((one) => one.source === "command").map((one) => [one.name, one.value]));
-    const form = new Form({ settings: [...before].map((pair) => pair.join("=")).join("\n") });
-    const fields = () => [
-      form.pairs("Settings, one name=value per line", "settings", "topics.default_retention=7d", 8),
-      h("p.muted", {}, "Remove a line to follow the nodes' own configuration again."),
-    ];
-    async function review() {
-      const after = new Map(pairs(form.values.settings));
-      const set = Object.fromEntries([...after].filter(([key, value]) => before.get(key) !== value));
-      const unset = [...before.keys()].filter((key) => !after.has(key));
-      if (Object.keys(set).length + unset.length === 0) throw new ApiError(400, "nothing is changed");
-      const { settings, risks } = await post("update-cluster-config", { set, unset, dry_run: true, accept_risks: false }, signal);
-      /** @type {[string, string][]} */
-      const changes = settings.map(({ name, value }) => [name, `${inForce.get(name) || "none"} → ${value || "none"}`]);
-      async function apply() {
-        // Confirm accepts a risk only if the review showed one.
-        await post("update-cluster-config", { set, unset, dry_run: false, accept_risks: risks.length > 0 }, signal);
-        await config.load();
-        return notice("good", "Changed the settings.");
-      }
-      const warnings = risks.map((risk) => notice("warning", `${risk}.`));
-      return {
-        summary: [h("p", {}, "Change these settings on all nodes?"), ...warnings, h("div.card", {}, facts(changes))],
-        apply,
-      };
-    }
-    return { form: fields, review };
+    const own = config.data?.settings.filter((one) => one.source === "command") ?? [];
+    const hint = "Remove a line to follow the nodes' own configuration again.";
+    return settingsSteps(own, "topics.default_retention=7d", hint, (edits) => ({ update_cluster_config: edits }), config, signal);
   });
+}
+
+/**
+ * @param {{ name: string, value: string }[]} own The settings that are set.
+ * @param {string} example
+ * @param {string} hint
+ * @param {(edits: object) => object} change
+ * @param {{ load: () => Promise<void> }} page
+ * @param {AbortSignal} signal
+ */
+export function settingsSteps(own, example, hint, change, page, signal) {
+  const before = new Map(own.map((one) => [one.name, one.value]));
+  const form = new Form({ settings: [...before].map((pair) => pair.join("=")).join("\n") });
+  function review() {
+    const after = new Map(pairs(form.values.settings));
+    const set = Object.fromEntries([...after].filter(([key, value]) => before.get(key) !== value));
+    const unset = [...before.keys()].filter((key) => !after.has(key));
+    return planned(change({ set, unset }), signal, async () => {
+      await page.load();
+      return notice("good", "Changed the settings.");
+    });
+  }
+  const fields = () => [form.pairs("Settings, one name=value per line", "settings", example, 8), h("p.muted", {}, hint)];
+  return { form: fields, review };
 }

@@ -3,11 +3,10 @@
 /** @import { Remote } from "../api.js" */
 /** @import { Context } from "../main.js" */
 /** @import { Access, Right } from "../types.js" */
-import { Action } from "../action.js";
-import { post } from "../api.js";
+import { Action, planned } from "../action.js";
 import { h } from "../dom.js";
 import { Form } from "../form.js";
-import { code, facts, notice } from "../widgets.js";
+import { code, notice } from "../widgets.js";
 
 const RIGHTS = ["read", "write", "describe", "create", "admin", "backup"].map((right) => [right, right]);
 const RESOURCES = Object.entries({
@@ -24,17 +23,6 @@ export function resource({ resource, name, prefix, kafka }) {
   if (kind.startsWith("cluster")) return kafka || kind !== "cluster" ? "the cluster only" : "the cluster and everything in it";
   if (prefix ? !name : kafka && name === "*") return `every ${kind}`;
   return [`${kind} ${prefix ? "prefix " : ""}`, code(name)];
-}
-
-/** @param {Right} right */
-function described(right) {
-  const all = facts([
-    ["User", h("b", {}, right.who)],
-    [right.deny ? "Denied" : "Right", right.right],
-    ["On", resource(right)],
-    ["From host", right.host === "*" ? "any" : right.host],
-  ]);
-  return h("div.card", {}, all);
 }
 
 /**
@@ -55,12 +43,10 @@ export function grantAction({ session, signal }, access) {
       const pattern = isNamed() ? values.name.trim() : "";
       const [name, prefix] = [pattern.replace(/\*$/, ""), pattern.endsWith("*")];
       const right = { ...values, who: values.who.trim(), name, prefix, deny: false, host: "*", kafka: false };
-      async function apply() {
-        await post("grant", right, signal);
+      return planned({ grant: right }, signal, async () => {
         await access.load();
         return notice("good", "Granted the right.");
-      }
-      return { summary: [h("p", {}, "Grant this right?"), described(right)], apply };
+      });
     }
     return { form: fields, review };
   });
@@ -75,18 +61,11 @@ export function grantAction({ session, signal }, access) {
 export function revokeAction({ session, signal }, access) {
   /** @type {Right} */
   let chosen;
-  const action = new Action(session, "Revoke a right", () => {
-    const right = chosen;
-    async function apply() {
-      const { revoked } = await post("revoke", right, signal);
-      await access.load();
-      return revoked ? notice("good", "Revoked it.") : notice("info", "It was already revoked.");
-    }
-    const question = right.deny
-      ? "Remove this denial? What is granted then applies again."
-      : "Revoke this right? Clients that use it fail at once.";
-    return { review: () => ({ summary: [h("p", {}, question), described(right)], apply }) };
-  });
+  async function done() {
+    await access.load();
+    return notice("good", "Revoked it.");
+  }
+  const action = new Action(session, "Revoke a right", () => ({ review: () => planned({ revoke: chosen }, signal, done) }));
   const open = (/** @type {Right} */ right) => {
     chosen = right;
     action.open();

@@ -1,14 +1,10 @@
 // The action that creates a topic.
 
 /** @import { Context } from "../main.js" */
-import { Action } from "../action.js";
-import { post } from "../api.js";
+import { Action, planned } from "../action.js";
 import { h } from "../dom.js";
 import { Form, pairs } from "../form.js";
-import { sentence } from "../format.js";
-import { facts, link, notice } from "../widgets.js";
-
-const DEFAULT_REPLICATION = "3, or one per node";
+import { link, notice } from "../widgets.js";
 
 /** @param {Context} context */
 export function createTopicAction({ session, cluster, signal }) {
@@ -26,31 +22,18 @@ export function createTopicAction({ session, cluster, signal }) {
         "div.pair",
         {},
         form.input("Partitions", "partitions", { ...count, required: true }),
-        form.input("Replication factor", "replication", { ...count, placeholder: DEFAULT_REPLICATION }),
+        form.input("Replication factor", "replication", { ...count, placeholder: "3, or one per node" }),
       ),
       form.pairs("Settings, one name=value per line", "settings", "retention_ms=7d\ncleanup_policy=compact"),
     ];
     function review() {
       const { name, partitions, replication } = form.values;
-      const settings = pairs(form.values.settings);
-      const all = facts([
-        ["Name", h("b", {}, name)],
-        ["Partitions", partitions],
-        ["Replication factor", replication || DEFAULT_REPLICATION],
-        ...settings,
-      ]);
-      async function apply() {
-        const numbers = { partitions: Number(partitions), replication: Number(replication) };
-        const request = { name, ...numbers, settings: Object.fromEntries(settings) };
-        const { warnings } = await post("create-topic", request, signal);
+      const settings = Object.fromEntries(pairs(form.values.settings));
+      const topic = { name, partitions: Number(partitions), replication: Number(replication), settings };
+      return planned({ create_topic: topic }, signal, async () => {
         await cluster.load();
-        const created = notice("good", "Created the topic ", link("topics", name), ".");
-        return [created, ...warnings.map((text) => notice("warning", sentence(text)))];
-      }
-      return {
-        summary: [h("p", {}, "Create this topic? Its partitions cannot be reduced later."), h("div.card", {}, all)],
-        apply,
-      };
+        return notice("good", "Created the topic ", link("topics", name), ".");
+      });
     }
     return { form: fields, review };
   });

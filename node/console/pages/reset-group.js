@@ -1,11 +1,10 @@
-// The action that resets the offsets of a consumer group or a queue in one topic. A dry run supplies its review.
+// The action that resets the offsets of a consumer group or a queue in one topic.
 
 /** @import { Remote } from "../api.js" */
 /** @import { Context } from "../main.js" */
 /** @import { Column } from "../table.js" */
 /** @import { Group, Queue, Reset } from "../types.js" */
-import { Action } from "../action.js";
-import { post } from "../api.js";
+import { Action, planned } from "../action.js";
 import { h } from "../dom.js";
 import { digits, epochMs, Form, localTime, OFFSET, partitionOptions, TIME } from "../form.js";
 import { integer, plural, UNKNOWN } from "../format.js";
@@ -51,7 +50,7 @@ export function resetGroupAction({ session, signal }, name, group) {
         values.to === "shift" && form.input("Shift by", "shift", { ...SHIFT, required: true }),
       ];
     };
-    async function review() {
+    function review() {
       const { topic } = values;
       const to = {
         time: { time_us: 1000 * epochMs(values.time) },
@@ -66,25 +65,13 @@ export function resetGroupAction({ session, signal }, name, group) {
         to: to ?? values.to,
         by_record_time: values.clock === "record",
       };
-      const planned = await post("reset-group", { ...request, dry_run: true }, signal);
-      async function apply() {
-        const results = await post("reset-group", { ...request, dry_run: false }, signal);
+      /** @param {Reset[]} results */
+      async function done(results) {
         await group.load();
         const count = results.filter((one) => !one.problem).length;
         return [count > 0 && notice("good", `Reset ${plural(count, "partition")}.`), ...changes(topic, results)];
       }
-      const isPossible = planned.every((one) => !one.problem);
-      const question =
-        isPossible &&
-        h(
-          "p",
-          {},
-          "Reset the group ",
-          h("b", {}, name),
-          " to these offsets?",
-          queue && " It forgets which later messages were finished.",
-        );
-      return { summary: [question, ...changes(topic, planned)], apply: isPossible && apply };
+      return planned({ reset_group: request }, signal, done, (resets) => changes(topic, resets));
     }
     return { form: fields, review };
   });
@@ -121,11 +108,9 @@ function changes(topic, results) {
 }
 
 /** @param {Reset} reset */
-function effect({ from, to, replayed, skipped }) {
-  if (from === null) return UNKNOWN;
-  const ahead = BigInt(to) - BigInt(from);
-  const [repeats, skips] = [BigInt(replayed ?? -ahead), BigInt(skipped ?? ahead)];
-  if (repeats > 0n && skips > 0n) return `Repeats ${plural(repeats, "message")}, skips ${plural(skips, "message")}`;
-  if (repeats > 0n) return `Repeats ${plural(repeats, "message")}`;
-  return skips > 0n ? `Skips ${plural(skips, "message")}` : "No change";
+function effect({ replayed, skipped }) {
+  if (replayed === null || skipped === null) return UNKNOWN;
+  if (replayed && skipped) return `Repeats ${plural(replayed, "message")}, skips ${plural(skipped, "message")}`;
+  if (replayed) return `Repeats ${plural(replayed, "message")}`;
+  return skipped ? `Skips ${plural(skipped, "message")}` : "No change";
 }

@@ -11,6 +11,8 @@
 //!
 //! `listener/grpc/services.rs` makes the services from the same rows. A method without a row is not served.
 
+mod plans;
+
 use super::{
     Core,
     access::{Need, Rule, rules::*},
@@ -89,6 +91,13 @@ macro_rules! with_calls {
                 verify(VerifyRequest) -> VerifyResponse
                     { admin.verify, needs [(Alter, named(&r.topic).map_or(Everything, Topic))], audit whole(r), waits LONG,
                       lasts NO_TIME_LIMIT }
+            }
+
+            // The change's own call is audited.
+            PlanService {
+                review(ReviewRequest) -> ReviewResponse { plans().review, needs plans::needs(r.change.as_ref(), caller), waits LONG }
+                confirm(ConfirmRequest) -> ConfirmResponse
+                    { plans().confirm, needs plans::needs(r.plan.as_ref().and_then(|plan| plan.change.as_ref()), caller), waits LONG }
             }
 
             GroupService {
@@ -360,6 +369,10 @@ impl Core {
         context: &'a CallContext,
     ) -> Reply<'a, R::Response> {
         request.serve(self, context)
+    }
+
+    fn plans(&self) -> plans::Plans<'_> {
+        plans::Plans(self)
     }
 }
 

@@ -55,6 +55,11 @@ impl Context {
         super::confirm::confirm(&self.about_cluster(question), yes)
     }
 
+    /// Fails as [`Context::confirm`] does without a terminal, before any server is asked for a review.
+    pub fn need_terminal(&self, question: &str) -> Result<(), CliError> {
+        self.confirm(question, super::confirm::can_ask())
+    }
+
     /// Whoever answers a question may have forgotten which context is current.
     pub fn about_cluster(&self, question: &str) -> String {
         let servers = Vec::from_iter(self.client.servers()).join(",");

@@ -3,6 +3,7 @@
 use super::context::Context;
 use super::exit::CliError;
 use super::output;
+use super::plan::check_unchanged;
 use clap::Subcommand;
 use imprint_client::v1;
 use imprint_node_base::support::list::abridged;
@@ -53,7 +54,11 @@ async fn replace(context: &Context, node: u64, yes: bool, dry_run: bool) -> Resu
         "Retire volume {} of node {node}? It can never rejoin the cluster.",
         plan.storage_id
     );
-    context.confirm(&question, yes)?;
+    if !yes {
+        context.confirm(&question, false)?;
+        let now = context.admin().replace_volume(node, true).await?;
+        check_unchanged(now == plan, "the node's volume or replicas have changed")?;
+    }
     let done = context.admin().replace_volume(node, false).await?;
     show(context, node, &done, false)
 }

@@ -46,6 +46,7 @@ mod member;
 mod mirror;
 mod moves;
 mod output;
+mod plan;
 mod produce;
 mod progress;
 mod recover;

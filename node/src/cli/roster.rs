@@ -4,6 +4,7 @@ use super::context::Context;
 use super::exit::CliError;
 use super::moves::{self, LongArgs, Waiter};
 use super::output::{self, table, yes_no};
+use super::plan::check_unchanged;
 use clap::Subcommand;
 use imprint_client::v1;
 use imprint_node_base::support::suggest::quote;
@@ -127,6 +128,12 @@ async fn remove(context: &Context, node: u64, yes: bool, long: LongArgs) -> Resu
             ),
             yes,
         )?;
+        if !yes {
+            let now = context.admin().remove_member(node, true).await?;
+            let shown = status.moves.iter().map(|it| (&it.topic, it.partition));
+            let same = shown.eq(now.moves.iter().map(|it| (&it.topic, it.partition)));
+            check_unchanged(same, "the node's replicas have changed")?;
+        }
         status = context.admin().remove_member(node, false).await?;
         outcome = "is leaving: follow with `imprint member list`";
     }

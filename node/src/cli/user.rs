@@ -4,9 +4,9 @@ use super::context::Context;
 use super::exit::CliError;
 use super::output::{self, Table, table, yes_no};
 use super::time::format_micros;
-use super::{acl, bindings, units};
+use super::{acl, bindings, plan, units};
 use clap::{ArgGroup, Args, Subcommand};
-use imprint_client::v1;
+use imprint_client::v1::{self, change::Kind};
 use imprint_node_base::config::format_size;
 use imprint_node_base::support::text_file;
 use serde_json::{Value, json};
@@ -208,11 +208,13 @@ pub async fn run(context: &Context, command: UserCommand) -> Result<(), CliError
             (name, "updated")
         }
         UserCommand::Delete { name, yes } => {
-            context.confirm(
-                &format!("Delete user {name}, including tokens and rights?"),
-                yes,
-            )?;
-            access.delete_user(&name).await?;
+            if yes {
+                access.delete_user(&name).await?;
+            } else {
+                context.need_terminal(&format!("Delete user {name}?"))?;
+                let request = v1::DeleteUserRequest { name: name.clone() };
+                plan::ask(context, Kind::DeleteUser(request)).await?;
+            }
             (name, "deleted")
         }
     };

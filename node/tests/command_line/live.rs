@@ -9,6 +9,7 @@ mod keys;
 mod links;
 mod positions;
 mod process;
+mod questions;
 mod queues;
 mod quotas;
 mod safeguards;

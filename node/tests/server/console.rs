@@ -6,6 +6,8 @@ use crate::{
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use imprint_client::{Position, ProducerOptions, TrimTopic};
+use imprint_proto::v1::{self, change::Kind};
+use prost::Message as _;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -22,22 +24,18 @@ fn body_for(path: &str) -> Option<Value> {
         "search" => {
             json!({ "topic": "x", "partition": 0, "from": "0", "until": "1", "max_bytes": 1, "filter": filter })
         }
-        "create-topic" => json!({ "name": "x", "partitions": 1, "replication": 0, "settings": {} }),
         "produce" => {
             json!({ "topic": "x", "partition": 0, "key": "", "value": "v", "headers": {} })
         }
-        "reset-group" => {
-            json!({ "group": "x", "topic": "x", "partition": null, "to": "end", "dry_run": false })
-        }
-        "update-topic" => {
-            json!({ "name": "x", "set": { "retention_ms": "1d" }, "unset": [], "dry_run": true })
-        }
-        "update-cluster-config" => {
-            json!({ "set": { "topics.min_replication": "1" }, "unset": [], "dry_run": true, "accept_risks": false })
-        }
-        "delete-topic" | "delete-group" => json!({ "name": "x" }),
-        "grant" | "revoke" => {
-            json!({ "who": "x", "deny": false, "right": "read", "resource": "topic", "name": "x", "prefix": false, "host": "*", "kafka": false })
+        "review" => json!({ "delete_topic": "x" }),
+        // Without its premises, it is refused once the caller's rights are checked.
+        "confirm" => {
+            let kind = Kind::DeleteTopic(v1::DeleteTopicRequest { name: "x".into() });
+            let plan = v1::Plan {
+                change: Some(v1::Change { kind: Some(kind) }),
+                ..Default::default()
+            };
+            json!({ "plan": STANDARD.encode(plan.encode_to_vec()) })
         }
         _ => return None,
     })
@@ -49,7 +47,12 @@ pub async fn request(broker: &Broker, target: &str, headers: &str) -> (u16, Stri
     send(broker, target, headers, body).await
 }
 
-async fn send(broker: &Broker, target: &str, headers: &str, body: Option<Value>) -> (u16, String) {
+pub async fn send(
+    broker: &Broker,
+    target: &str,
+    headers: &str,
+    body: Option<Value>,
+) -> (u16, String) {
     let address = broker.cluster.nodes[0].addresses().http.to_string();
     let mut socket = tokio::net::TcpStream::connect(address).await.unwrap();
     let method = if body.is_some() { "POST" } else { "GET" };
@@ -120,7 +123,8 @@ async fn by_default_browsers_get_the_console_without_messages() {
 async fn actions_need_their_setting_a_post_and_the_same_origin() {
     let off = Broker::start().await;
     let on = Broker::start_with(1, &[("console.actions", "true")]).await;
-    for action in ["create-topic", "produce", "reset-group"] {
+    on.create_topic("x", 1).await;
+    for (action, allowed) in [("produce", 200), ("review", 200), ("confirm", 400)] {
         let (status, body) = api(&off, action).await;
         assert_eq!(status, 403);
         assert!(body.to_string().contains("console.actions"), "{body}");
@@ -140,7 +144,7 @@ async fn actions_need_their_setting_a_post_and_the_same_origin() {
             400
         );
         let (status, body) = api(&on, action).await;
-        assert_eq!(status, 200, "{body}");
+        assert_eq!(status, allowed, "{body}");
     }
     // No refused request took effect.
     let ranges = on.client.admin().describe_partitions("x").await.unwrap();

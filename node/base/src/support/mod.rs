@@ -3,8 +3,8 @@
 pub mod btree;
 pub mod contexts;
 pub mod escape;
-pub mod figure;
 pub mod fan_out;
+pub mod figure;
 pub mod http_client;
 pub mod list;
 pub mod pattern;

@@ -39,7 +39,9 @@ const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(1);
 const AT_ONCE: Duration = Duration::from_secs(30);
 
 /// Messages that the new settings delete and the old ones kept.
-pub(super) struct DeletingChange {
+pub(crate) struct DeletingChange {
+    /// Which messages they are, without an amount.
+    pub limit: String,
     /// Completes "this deletes".
     pub what: String,
     /// Whether some of them are stored now, or may be.
@@ -158,6 +160,7 @@ impl Limit {
             ),
         };
         DeletingChange {
+            limit: self.messages(),
             what: self.messages() + &amount,
             affects_stored: sum.deleted > 0 || unknown > 0,
         }
@@ -215,6 +218,7 @@ impl Admin {
             .may(context, Right::Describe, Resource::Topic(&topic.name))
         {
             let hidden = |limit: Limit| DeletingChange {
+                limit: limit.messages(),
                 what: limit.messages() + "; the amount needs the describe right on the topic",
                 affects_stored: true,
             };

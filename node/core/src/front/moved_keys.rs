@@ -48,6 +48,18 @@ impl Core {
         request: v1::UpdateTopicRequest,
         context: &CallContext,
     ) -> Result<v1::UpdateTopicResponse, Failure> {
+        let broken = self.check_moved_keys(&request, context).await?;
+        let mut response = self.admin.update_topic(request, context).await?;
+        response.warnings.extend(broken);
+        Ok(response)
+    }
+
+    /// Returns what the change breaks by moving keys, unless the request does not accept that.
+    pub(crate) async fn check_moved_keys(
+        &self,
+        request: &v1::UpdateTopicRequest,
+        context: &CallContext,
+    ) -> Result<Vec<String>, Failure> {
         let broken = Box::pin(self.broken_by_change(request.clone(), context)).await?;
         if !broken.is_empty() && !request.move_keys {
             return Err(Subreason::ConfirmationRequired.failure(format!(
@@ -55,9 +67,7 @@ impl Core {
                 broken.join(", and ")
             )));
         }
-        let mut response = self.admin.update_topic(request, context).await?;
-        response.warnings.extend(broken);
-        Ok(response)
+        Ok(broken)
     }
 
     pub(crate) async fn previewed_change(

@@ -14,7 +14,7 @@ use imprint_node_base::{
 };
 use imprint_node_state::{
     controller::SCHEMAS_TOPIC,
-    schemas::{Code, Refusal, SchemasState, Source, check_subject},
+    schemas::{Code, Delete, Refusal, SchemasState, Source, check_subject},
 };
 use imprint_proto::v1;
 use imprint_schemas::Schema;
@@ -35,6 +35,23 @@ impl Schemas {
         };
         self.read(forwarded::list_subjects(&request), context, &query)
             .await
+    }
+
+    /// A subject with only the versions that the request would delete. Fails as the deletion would.
+    pub async fn preview_deletion(
+        &self,
+        request: v1::DeleteSchemaRequest,
+        context: &CallContext,
+    ) -> Result<v1::Subject, Failure> {
+        check_subject(&request.subject)?;
+        let delete = Delete {
+            subject: request.subject.clone(),
+            version: request.version,
+            permanent: request.permanent,
+        };
+        let query = |state: State| ready(state.read(|state| deleted_by(state, &delete))).boxed();
+        let call = forwarded::preview_schema_deletion(&request);
+        self.read(call, context, &query).await
     }
 
     pub async fn export(
@@ -289,4 +306,13 @@ impl Schemas {
             .parse(&request.subject, bytes, context, check)
             .await??)
     }
+}
+
+fn deleted_by(state: &SchemasState, delete: &Delete) -> Result<v1::Subject, Failure> {
+    let mut subject = v1::Subject::default();
+    for number in state.deleted_by(delete)? {
+        let version = state.version(&delete.subject, number, true)?;
+        subject.versions.push(version);
+    }
+    Ok(subject)
 }

@@ -147,11 +147,16 @@ impl UserAdmin {
         context: &CallContext,
     ) -> Result<v1::DeleteUserResponse, Failure> {
         let name = request.name;
-        check_user("name", &name)?;
-        self.current(context).await?.user(&name)?;
-        self.node.check_directs_nothing(&name)?;
+        let users = self.current(context).await?;
+        self.check_deletable(&name, &users)?;
         self.change(DeleteUser { name }, context).await?;
         Ok(v1::DeleteUserResponse {})
+    }
+
+    pub(crate) fn check_deletable(&self, name: &str, users: &Users) -> Result<(), Failure> {
+        check_user("name", name)?;
+        users.user(name)?;
+        self.node.check_directs_nothing(name)
     }
 
     pub(crate) async fn list_users(
@@ -269,6 +274,17 @@ impl UserAdmin {
         let (grant, revoke) = (records(&request.acls)?, Vec::new());
         self.change(ChangeAcls { grant, revoke }, context).await?;
         Ok(v1::CreateAclsResponse {})
+    }
+
+    /// Whether [`UserAdmin::create_acls`] would succeed.
+    pub(crate) async fn check_grant(
+        &self,
+        acls: &[v1::Acl],
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let (grant, revoke) = (records(acls)?, Vec::new());
+        self.validate_change(ChangeAcls { grant, revoke }, context)
+            .await
     }
 
     pub(crate) async fn delete_acls(

@@ -4,9 +4,10 @@ use super::doubts::Confirmation;
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, say, table};
+use crate::cli::plan;
 use crate::cli::units::key_value;
 use clap::Subcommand;
-use imprint_client::v1;
+use imprint_client::v1::{self, change::Kind};
 use imprint_node_base::config::keys;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -63,14 +64,8 @@ pub(super) async fn run(context: &Context, command: ConfigCommand) -> Result<(),
     let admin = context.admin();
     let config = match admin.update_cluster_config(request.clone()).await {
         Err(error) if error.reason() == Some("CONFIRMATION_REQUIRED") => {
-            let preview = v1::UpdateClusterConfigRequest {
-                dry_run: true,
-                ..request.clone()
-            };
-            let risks = admin.update_cluster_config(preview).await?.risks;
-            context.confirm(&format!("{}. Go on?", risks.join(", and ")), false)?;
-            request.accept_risks = true;
-            admin.update_cluster_config(request).await?
+            let done = plan::ask(context, Kind::UpdateClusterConfig(request)).await?;
+            done.cluster_config.unwrap_or_default()
         }
         result => result?,
     };

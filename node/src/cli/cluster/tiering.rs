@@ -3,6 +3,7 @@
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, yes_no};
+use crate::cli::plan::check_unchanged;
 use clap::Args;
 use imprint_client::{Admin, v1};
 use imprint_node_base::support::suggest::suggest;
@@ -124,6 +125,10 @@ async fn purge(context: &Context, args: &TieringArgs) -> Result<(), CliError> {
             count(&purged)
         );
         context.confirm(&question, args.yes)?;
+        if !args.yes && !purged.incomplete {
+            let now = admin.purge_tiering(true).await?;
+            check_unchanged(now.objects <= purged.objects, "there are more such objects")?;
+        }
         purged = purge_all(&admin).await?;
     }
     let value = json!({

@@ -7,7 +7,9 @@ mod seek;
 use super::context::Context;
 use super::exit::{CliError, several};
 use super::output::{self, table};
+use super::plan;
 use clap::Subcommand;
+use imprint_client::v1::{self, change::Kind};
 use serde_json::{Value, json};
 
 /// What to do with consumer groups and work queues.
@@ -77,14 +79,23 @@ async fn list(context: &Context) -> Result<(), CliError> {
 }
 
 async fn delete(context: &Context, groups: &[String], yes: bool) -> Result<(), CliError> {
-    let names = groups.join(", ");
-    context.confirm(
-        &format!("Delete group(s) {names}, including committed offsets or delivery state?"),
-        yes,
-    )?;
+    let mut outcomes = Vec::new();
+    if yes {
+        for group in groups {
+            outcomes.push(context.client.groups().delete(group).await);
+        }
+    } else {
+        let names = groups.join(", ");
+        context.need_terminal(&format!(
+            "Delete group(s) {names}, including committed offsets or delivery state?"
+        ))?;
+        let each = groups.iter().cloned();
+        let deletions = each.map(|group| Kind::DeleteGroup(v1::DeleteGroupRequest { group }));
+        outcomes = plan::delete_each(context, deletions.collect()).await?;
+    }
     let (mut results, mut failures) = (Vec::new(), Vec::new());
-    for group in groups {
-        let error = context.client.groups().delete(group).await.err();
+    for (group, outcome) in groups.iter().zip(outcomes) {
+        let error = outcome.err();
         let message = error.as_ref().map(ToString::to_string);
         results.push(json!({ "group": group, "deleted": error.is_none(), "error": message }));
         failures.extend(error.map(|error| (format!("group {group}"), CliError::from(error))));

@@ -4,6 +4,7 @@ use crate::cli::args::PartitionArgs;
 use crate::cli::context::Context;
 use crate::cli::exit::{CliError, several};
 use crate::cli::output::{self, or_dash, table};
+use crate::cli::plan;
 use crate::cli::time::{StartAt, TimeSpec, now_micros};
 use clap::{Args, ValueEnum};
 use imprint_client::{Position, SeekGroup, ShiftGroup, v1};
@@ -83,28 +84,16 @@ pub struct SeekArgs {
 pub(super) async fn run(context: &Context, args: SeekArgs, kind: Kind) -> Result<(), CliError> {
     let target = args.to.clone().or(args.shift_by.map(Target::Shift));
     let target = target.ok_or_else(|| CliError::Usage("--to is required".to_owned()))?;
-    if !args.dry_run {
-        if let (Target::At(StartAt::Time(time)), None) = (&target, args.time) {
-            check_clocks_agree(context, &args, kind, time.resolve(now_micros())).await?;
-        }
-        let SeekArgs { group, topic, .. } = &args;
-        let question = match kind {
-            Kind::ConsumerGroup => {
-                format!("Reset the committed offsets of consumer group {group} in topic {topic}?")
-            }
-            Kind::Queue => format!(
-                "Restart the delivery of queue {group} in topic {topic}, and forget its delivery counts?"
-            ),
-        };
-        if !args.yes {
-            let plan = call(context, &args, &target, kind, true).await?;
-            let effects = plan.iter().filter_map(effect);
-            let total = effects.reduce(|sum, one| (sum.0 + one.0, sum.1 + one.1));
-            let total = total.map(|total| format!("Messages: {}. ", moved(total)));
-            context.confirm(&(total.unwrap_or_default() + &question), false)?;
-        }
+    if let (Target::At(StartAt::Time(time)), None, false) = (&target, args.time, args.dry_run) {
+        check_clocks_agree(context, &args, kind, time.resolve(now_micros())).await?;
     }
-    let results = call(context, &args, &target, kind, args.dry_run).await?;
+    let results = if args.dry_run || args.yes {
+        call(context, &args, &target, kind, args.dry_run).await?
+    } else {
+        let change = change(&args, &target, kind);
+        let done = plan::ask_with(context, change, |review| table(&review.seeks, true));
+        done.await?.seeks
+    };
     let value: Value = results.iter().map(result_value).collect();
     output::document(context.format, &value, || table(&results, args.dry_run))?;
     let failures = results.iter().filter(|one| !one.reason.is_empty());
@@ -113,6 +102,40 @@ pub(super) async fn run(context: &Context, args: SeekArgs, kind: Kind) -> Result
         (name, CliError::refused(&one.reason, &one.error))
     });
     several(results.len(), failures.collect(), context.no_color)
+}
+
+fn change(args: &SeekArgs, target: &Target, kind: Kind) -> v1::change::Kind {
+    let (to, shift) = match target {
+        Target::At(at) => (Some(v1::Position::from(at.position(now_micros()))), None),
+        Target::Shift(by) => (None, Some(*by)),
+    };
+    let (group, topic) = (args.group.clone(), args.topic.clone());
+    let (partitions, by_record_time) = (args.partitions.numbers(), args.time == Some(Time::Record));
+    let named = |partition| v1::TopicPartition {
+        topic: args.topic.clone(),
+        partition,
+        topic_id: 0,
+    };
+    match kind {
+        Kind::ConsumerGroup => v1::change::Kind::SeekGroup(v1::SeekGroupRequest {
+            group,
+            topic,
+            partitions: partitions.into_iter().map(named).collect(),
+            to,
+            shift,
+            by_record_time,
+            dry_run: false,
+        }),
+        Kind::Queue => v1::change::Kind::ResetQueue(v1::ResetQueueRequest {
+            group,
+            topic,
+            partitions,
+            to,
+            shift,
+            by_record_time,
+            dry_run: false,
+        }),
+    }
 }
 
 async fn call(

@@ -12,6 +12,7 @@ use super::{
     context::Context,
     exit::CliError,
     output::{self, joined, or_dash, table},
+    plan,
 };
 use clap::{ArgGroup, Args, Subcommand};
 use imprint_client::{Client, v1};
@@ -397,19 +398,13 @@ async fn delete(
     yes: bool,
 ) -> Result<(), CliError> {
     let subject = request.subject.clone();
-    let what = match request.version {
-        None => "all versions".to_owned(),
-        Some(0) => "the latest version".to_owned(),
-        Some(number) => format!("version {number}"),
+    let versions = if yes {
+        context.client.schemas().delete(request).await?.versions
+    } else {
+        context.need_terminal(&format!("Delete versions of subject {subject:?}?"))?;
+        let change = v1::change::Kind::DeleteSchema(request);
+        plan::ask(context, change).await?.schema_versions
     };
-    let question = match request.permanent {
-        true => format!(
-            "Permanently delete {what} of subject {subject:?}? Records with those ids may no longer be decoded."
-        ),
-        false => format!("Delete {what} of subject {subject:?}?"),
-    };
-    context.confirm(&question, yes)?;
-    let versions = context.client.schemas().delete(request).await?.versions;
     let value = json!({ "subject": subject, "versions": versions });
     output::document(context.format, &value, || {
         format!(

@@ -9,12 +9,12 @@ mod options;
 mod partitions;
 mod trim;
 
-use super::confirm::can_ask;
 use super::context::Context;
 use super::exit::{CliError, several};
 use super::output::{self, or_dash, table};
-use super::units;
+use super::{plan, units};
 use clap::{ArgGroup, Args, Subcommand};
+use imprint_client::v1::change::Kind;
 use imprint_client::{ClientError, Code, NewTopic, v1};
 use imprint_node_base::failure::Reason;
 use imprint_node_state::controller::redundancy;
@@ -325,18 +325,15 @@ async fn alter(context: &Context, args: AlterArgs) -> Result<(), CliError> {
 /// Changes settings, and asks first if the cluster says that this deletes stored messages.
 async fn update(
     context: &Context,
-    mut request: v1::UpdateTopicRequest,
+    request: v1::UpdateTopicRequest,
 ) -> Result<v1::UpdateTopicResponse, CliError> {
-    let (admin, name) = (context.admin(), &request.name);
+    let (admin, name) = (context.admin(), request.name.clone());
     if !request.accept_deletion {
         let (set, unset) = (request.set.clone(), request.unset.clone());
-        match admin.preview_topic_update(name, set, unset).await {
+        match admin.preview_topic_update(&name, set, unset).await {
             Ok(preview) if deletes_stored(&preview) => {
-                let deletes = preview.deletes.join(", and ");
-                let question =
-                    format!("In topic {name}, this deletes {deletes}. Change its settings?");
-                context.confirm(&question, false)?;
-                request.accept_deletion = true;
+                let done = plan::ask(context, Kind::UpdateTopic(request)).await?;
+                return Ok(done.topic_update.unwrap_or_default());
             }
             Err(error) if error.is_transient() => return Err(error.into()),
             // The change meets the same refusal, and the audit log records it.
@@ -353,17 +350,23 @@ fn deletes_stored(preview: &v1::UpdateTopicResponse) -> bool {
 }
 
 async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), CliError> {
-    let question = format!(
-        "Delete topic(s) {}, including all messages?",
-        args.names.join(", ")
-    );
-    if args.yes || can_ask() {
-        super::mirror::warn_before_deletion(context, &args.names).await;
+    if !args.yes {
+        let names = args.names.join(", ");
+        context.need_terminal(&format!("Delete topic(s) {names}, including all messages?"))?;
     }
-    context.confirm(&question, args.yes)?;
+    super::mirror::warn_before_deletion(context, &args.names).await;
+    let mut results = Vec::new();
+    if args.yes {
+        for name in &args.names {
+            results.push(context.admin().delete_topic(name).await);
+        }
+    } else {
+        let names = args.names.iter().cloned();
+        let deletions = names.map(|name| Kind::DeleteTopic(v1::DeleteTopicRequest { name }));
+        results = plan::delete_each(context, deletions.collect()).await?;
+    }
     let (mut values, mut text, mut failures) = (Vec::new(), String::new(), Vec::new());
-    for name in &args.names {
-        let result = context.admin().delete_topic(name).await;
+    for (name, result) in args.names.iter().zip(results) {
         let mut value = json!({ "name": name, "deleted": result.is_ok(), "error": null });
         match result {
             Ok(()) => text.push_str(&format!("deleted topic {name}\n")),

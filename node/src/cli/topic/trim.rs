@@ -4,8 +4,10 @@ use crate::cli::args::PartitionArgs;
 use crate::cli::context::Context;
 use crate::cli::exit::{CliError, several};
 use crate::cli::output::{self, table};
+use crate::cli::plan;
 use crate::cli::time::{TrimBefore, now_micros};
 use clap::Args;
+use imprint_client::v1::change::Kind;
 use imprint_client::{TrimTopic, v1};
 use serde_json::{Value, json};
 
@@ -35,10 +37,20 @@ pub(super) async fn run(context: &Context, args: TrimArgs) -> Result<(), CliErro
         before: args.before.position(now_micros()),
         dry_run: args.dry_run,
     };
-    if !args.dry_run {
-        context.confirm(&question(&trim, &args.before.to_string()), args.yes)?;
-    }
-    let partitions = context.admin().trim_topic(trim).await?;
+    let partitions = if args.dry_run || args.yes {
+        context.admin().trim_topic(trim).await?
+    } else {
+        let (before, name) = (&args.before, &trim.topic);
+        context.need_terminal(&format!("Delete the messages before {before} in {name}?"))?;
+        let change = Kind::TrimTopic(v1::TrimTopicRequest {
+            topic: trim.topic,
+            partitions: trim.partitions,
+            before: Some(trim.before.into()),
+            dry_run: false,
+        });
+        let done = plan::ask_with(context, change, |review| table(&review.trims, true));
+        done.await?.trims
+    };
     let value: Value = partitions.iter().map(partition_value).collect();
     output::document(context.format, &value, || table(&partitions, args.dry_run))?;
     let failures = partitions.iter().filter(|one| !one.reason.is_empty());
@@ -47,18 +59,6 @@ pub(super) async fn run(context: &Context, args: TrimArgs) -> Result<(), CliErro
         (name, CliError::refused(&one.reason, &one.error))
     });
     several(partitions.len(), failures.collect(), context.no_color)
-}
-
-fn question(trim: &TrimTopic, before: &str) -> String {
-    let partitions = match trim.partitions.as_slice() {
-        [] => "every partition".to_owned(),
-        [one] => format!("partition {one}"),
-        many => format!("partitions {}", output::joined(many, ", ")),
-    };
-    format!(
-        "Delete everything before {before} in {partitions} of {}?",
-        trim.topic
-    )
 }
 
 fn partition_value(one: &v1::TrimmedPartition) -> Value {

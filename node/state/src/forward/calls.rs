@@ -128,6 +128,8 @@ macro_rules! with_forwarded_calls {
                 { Box::pin(core.schemas.export(r, context)).await?, rights request }
             ImportSchemas = 128, import_schemas(proto v1::ImportSchemasRequest => proto v1::ImportSchemasResponse)
                 { Box::pin(core.schemas.import(r, context)).await?, rights request }
+            PreviewSchemaDeletion = 129, preview_schema_deletion(proto v1::DeleteSchemaRequest => proto v1::Subject)
+                { Box::pin(core.schemas.preview_deletion(r, context)).await?, rights request }
         }
     };
 }

@@ -203,7 +203,8 @@ impl SchemasState {
         Ok(true)
     }
 
-    fn delete(&mut self, delete: &Delete) -> Result<Vec<u32>, Refusal> {
+    /// The versions that the command deletes, unless it is refused.
+    pub fn deleted_by(&self, delete: &Delete) -> Result<Vec<u32>, Refusal> {
         let Delete {
             subject,
             version,
@@ -256,6 +257,16 @@ impl SchemasState {
                 )));
             }
         }
+        Ok(numbers)
+    }
+
+    fn delete(&mut self, delete: &Delete) -> Result<Vec<u32>, Refusal> {
+        let numbers = self.deleted_by(delete)?;
+        let Delete {
+            subject,
+            version,
+            permanent,
+        } = delete;
         for number in &numbers {
             match permanent {
                 true => self.remove_version(subject, *number),

@@ -1,11 +1,12 @@
 //! The rights that the console's routes need.
 
 use super::{Need, Secured, User};
-use crate::console::{OWN_HEADERS, request};
+use crate::console::{OWN_HEADERS, request, send};
 use imprint_proto::v1::{
     AclResource::{Cluster, Group, Topic, TransactionalId},
     AclRight::{Admin, Create, Describe, Read, Write},
 };
+use serde_json::{Value, json};
 
 async fn call(secured: &Secured, path: &str, user: &User) -> (u16, String) {
     let target =
@@ -37,16 +38,12 @@ async fn every_console_route_follows_its_rule() {
                 );
                 continue;
             }
-            Some("delete-group") => &[(Admin, Group)],
-            Some("grant" | "revoke" | "update-cluster-config") => &[(Admin, Cluster)],
-            Some("verify" | "update-topic" | "delete-topic") => &[(Admin, Topic)],
+            Some("verify" | "review" | "confirm") => &[(Admin, Topic)],
             Some("group") => &[(Describe, Group)],
             Some("messages" | "message" | "search" | "search-range") => &[(Read, Topic)],
             Some("node" | "mirrors" | "cluster-config") => &[(Describe, Cluster)],
             Some("transaction") => &[(Describe, TransactionalId)],
-            Some("create-topic") => &[(Create, Topic)],
             Some("produce") => &[(Write, Topic)],
-            Some("reset-group") => &[(Read, Group), (Read, Topic)],
             Some(_) => panic!("{path} has no rule"),
         };
         assert_eq!(anonymous, 401, "{path}");
@@ -57,6 +54,54 @@ async fn every_console_route_follows_its_rule() {
         let (status, body) = call(&secured, path, &user).await;
         // Only an authorized user learns that the group and the message do not exist, and that the topic does.
         assert!(matches!(status, 200 | 400 | 404 | 409), "{path}: {body}");
+    }
+}
+
+async fn post(secured: &Secured, name: &str, body: &Value, user: &User) -> (u16, String) {
+    let headers = format!("{OWN_HEADERS}Authorization: Bearer {}\r\n", user.token);
+    let target = format!("/console/api/{name}");
+    send(&secured.broker, &target, &headers, Some(body.clone())).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_review_and_its_confirmation_each_need_the_rights_of_their_change() {
+    let mut secured = Secured::start_with(1, &[("console.actions", "true")]).await;
+    let reset = json!({ "group": "x", "topic": "x", "partition": null, "to": "end" });
+    let of_topic = json!({ "name": "x", "set": { "retention_ms": "1d" }, "unset": [] });
+    let of_cluster = json!({ "set": { "topics.min_replication": "1" }, "unset": [] });
+    let new = json!({ "name": "x", "partitions": 1, "replication": 0, "settings": {} });
+    let who = secured.user_with(&[]).await.name;
+    let right = json!({ "who": who, "deny": false, "right": "read", "resource": "topic", "name": "x", "prefix": false, "host": "*", "kafka": false });
+    let changes: [(Value, &[Need]); 8] = [
+        (
+            json!({ "reset_group": reset }),
+            &[(Read, Group), (Read, Topic)],
+        ),
+        (json!({ "delete_group": "x" }), &[(Admin, Group)]),
+        (json!({ "update_topic": of_topic }), &[(Admin, Topic)]),
+        (json!({ "delete_topic": "x" }), &[(Admin, Topic)]),
+        (json!({ "create_topic": new }), &[(Create, Topic)]),
+        (
+            json!({ "update_cluster_config": of_cluster }),
+            &[(Admin, Cluster)],
+        ),
+        (json!({ "grant": right }), &[(Admin, Cluster)]),
+        (json!({ "revoke": right }), &[(Admin, Cluster)]),
+    ];
+    for (change, needs) in changes {
+        let user = secured.user_with(needs).await;
+        let (status, review) = post(&secured, "review", &change, &user).await;
+        assert_eq!(status, 200, "{change}: {review}");
+        let review: Value = serde_json::from_str(&review).unwrap();
+        let plan = json!({ "plan": review["plan"] });
+        for (_, other) in secured.users_short_of(needs).await {
+            for (name, body) in [("review", &change), ("confirm", &plan)] {
+                let status = post(&secured, name, body, &other).await.0;
+                assert_eq!(status, 403, "{name} {change}");
+            }
+        }
+        let (status, body) = post(&secured, "confirm", &plan, &user).await;
+        assert_eq!(status, 200, "{change}: {body}");
     }
 }
 

@@ -109,19 +109,22 @@ async fn no_protocol_deletes_a_record_of_a_protected_topic() {
         };
         let error = admin.trim_topic(trim).await.expect_err("it is protected");
         assert!(error.to_string().contains(REFUSAL), "{error}");
-        let set = json!({ "retention_ms": "7ms" });
-        let change = json!({ "name": "t", "set": set, "unset": [], "dry_run": dry_run });
-        let (status, body) = post(&broker, "update-topic", change).await;
+    }
+    let short = [("retention_ms".to_owned(), "7ms".to_owned())].into();
+    let refused = admin.update_topic_accepting_deletion("t", short, Vec::new());
+    let error = refused.await.expect_err("it is protected");
+    assert!(error.to_string().contains(REFUSAL), "{error}");
+    let update = json!({ "name": "t", "set": { "retention_ms": "7ms" }, "unset": [] });
+    for change in [
+        json!({ "update_topic": update }),
+        json!({ "delete_topic": "t" }),
+    ] {
+        let (status, body) = post(&broker, "review", change).await;
         assert!(
             status >= 400 && body.to_string().contains("protected=true"),
             "{body}"
         );
     }
-    let (status, body) = post(&broker, "delete-topic", json!({ "name": "t" })).await;
-    assert!(
-        status >= 400 && body.to_string().contains("protected=true"),
-        "{body}"
-    );
 
     assert_eq!(alter(&mut wire, T, &[(PROTECTED, None)]).await.0, 0);
     assert_eq!(delete_records(&mut wire, -1).await, 0);
@@ -160,19 +163,17 @@ async fn no_protocol_shortens_the_segments_of_a_protected_topic_with_a_size_limi
         with_record(&[(PROTECTED, Some("true")), (limit.0, Some(limit.1))]).await;
     assert_refused(alter(&mut wire, T, &[(span.0, Some(span.1))]).await);
     assert_refused(replace(&mut wire, &[limit, span]).await);
-    let change = |dry_run| json!({ "name": "t", "set": { span.0: span.1 }, "unset": [], "dry_run": dry_run });
-    for dry_run in [true, false] {
-        let (status, body) = post(&broker, "update-topic", change(dry_run)).await;
-        assert!(
-            status >= 400 && body.to_string().contains("segment_ms"),
-            "{body}"
-        );
-    }
+    let change = json!({ "update_topic": { "name": "t", "set": { span.0: span.1 }, "unset": [] } });
+    let (status, body) = post(&broker, "review", change.clone()).await;
+    assert!(
+        status >= 400 && body.to_string().contains("segment_ms"),
+        "{body}"
+    );
 
     assert_eq!(alter(&mut wire, T, &[(PROTECTED, None)]).await.0, 0);
-    let (_, body) = post(&broker, "update-topic", change(true)).await;
+    let (_, body) = post(&broker, "review", change).await;
     assert!(
-        body["deletes"].to_string().contains("oldest segments"),
+        body["warnings"].to_string().contains("oldest segments"),
         "{body}"
     );
     assert_eq!(replace(&mut wire, &[limit, span]).await.0, 0);

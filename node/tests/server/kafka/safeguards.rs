@@ -64,18 +64,13 @@ async fn grpc_and_the_console_must_accept_a_deletion_and_kafka_need_not() {
     assert_eq!(refused.reason(), Some("CONFIRMATION_REQUIRED"));
     assert!(refused.message().contains("up to 1 of them"), "{refused}");
 
-    let compact = |dry_run: bool, accept: bool| {
-        let set = json!({ "cleanup_policy": "compact,delete" });
-        let change = json!({ "name": "t", "set": set, "unset": [], "dry_run": dry_run, "accept_deletion": accept });
-        post(&broker, "update-topic", change)
-    };
-    assert_eq!(compact(true, false).await.1["deletes_stored"], true);
-    let (status, body) = compact(false, false).await;
-    assert!(
-        status >= 400 && body.to_string().contains("of the 1 stored"),
-        "{body}"
-    );
-    assert_eq!(compact(false, true).await.0, 200);
+    let set = json!({ "cleanup_policy": "compact,delete" });
+    let compact = json!({ "update_topic": { "name": "t", "set": set, "unset": [] } });
+    let (_, review) = post(&broker, "review", compact).await;
+    let warnings = review["warnings"].to_string();
+    assert!(warnings.contains("of the 1 stored"), "{review}");
+    let (status, body) = post(&broker, "confirm", json!({ "plan": review["plan"] })).await;
+    assert_eq!(status, 200, "{body}");
 
     let bare = [("retention.ms", Some("7")), ("retention.bytes", Some("0"))];
     assert_eq!(alter(&mut wire, T, &bare).await.0, 0);

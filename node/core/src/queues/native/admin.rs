@@ -5,6 +5,7 @@ use crate::{
     ask_each,
     coordinator::{Seek, Target},
     queues::{QueueDetail, QueueStatus, status::Blocker},
+    routing::lookup::check_not_internal,
 };
 use imprint_node_base::{
     access::{Resource, Right},
@@ -13,7 +14,7 @@ use imprint_node_base::{
     support::btree,
 };
 use imprint_node_state::queues::{EndPauses, Phase, QueueChange, QueueEdit, RetryKept, TrimQueue};
-use imprint_proto::v1;
+use imprint_proto::v1::{self, position::At};
 use std::collections::BTreeMap;
 
 impl Queues {
@@ -56,20 +57,35 @@ impl Queues {
         request: v1::ResetQueueRequest,
         context: &CallContext,
     ) -> Result<v1::SeekGroupResponse, Failure> {
+        self.reset_queue_to(request, &BTreeMap::new(), context)
+            .await
+    }
+
+    /// A partition in `planned` goes to that offset, instead of the request's position.
+    pub(crate) async fn reset_queue_to(
+        &self,
+        request: v1::ResetQueueRequest,
+        planned: &BTreeMap<u32, u64>,
+        context: &CallContext,
+    ) -> Result<v1::SeekGroupResponse, Failure> {
         let v1::ResetQueueRequest { group, topic, .. } = &request;
         let target = Target::of(request.to, request.shift)?;
-        self.find_queue(group, context).await?;
+        let queue = self.find_queue(group, context).await?;
+        let workers = queue.map_or(0, |queue| queue.members.len());
         let partitions = self
             .router
             .chosen_partitions(topic, &request.partitions, context)
             .await?;
+        check_not_internal(topic)?;
+        self.node.share_configs(group).check_topic(topic)?;
         let before = self
             .describe_queues(group, QueueDetail::Backlog, context)
             .await?
             .into_iter();
         let before = before.filter(|one| one.topic == *topic);
         let before = btree::map(before.map(|one| (one.partition, one)));
-        let seek = Seek::new(target, request.by_record_time, request.dry_run, context);
+        let dry_run = request.dry_run;
+        let seek = Seek::new(target, request.by_record_time, dry_run, context);
         let places = Vec::from_iter(partitions.iter().map(|found| {
             let (before, seek) = (before.get(&found.index), &seek);
             async move {
@@ -80,7 +96,16 @@ impl Queues {
                     );
                     return Err(Failure::invalid("shift", problem));
                 }
+                // The reset itself is refused by the group's coordinator.
+                if dry_run && workers > 0 {
+                    let message = format!("the queue has {workers} worker(s): stop them first");
+                    return Err(Failure::new(Reason::GroupHasMembers, message));
+                }
                 let present = before.map(|one| one.start_offset);
+                if let Some(&offset) = planned.get(&found.index) {
+                    let seek = Seek::new(Target::Position(At::Offset(offset)), false, false, context);
+                    return self.groups.seek_place(found, present, &seek).await;
+                }
                 self.groups.seek_place(found, present, seek).await
             }
         }));
@@ -109,7 +134,7 @@ impl Queues {
             }
             results.push(result);
         }
-        if !offsets.is_empty() && !request.dry_run {
+        if !offsets.is_empty() && !dry_run {
             self.groups.make_share_group(group, context).await?;
             self.set_queue_offsets(group, &offsets, context).await?;
         }

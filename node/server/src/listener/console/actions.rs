@@ -1,18 +1,19 @@
 //! The requests that change something. Each is an ordinary call of its user, and is audited.
 
-use super::{decimal, forbidden, within};
+use super::{changes::Change, forbidden, invalid, within};
 use crate::{
     access::{Resource, Right},
     config::keys,
-    controller::settings::TRANSACTIONS,
     failure::Failure,
     request::CallContext,
+    support::figure,
 };
+use base64::{Engine, engine::general_purpose::STANDARD};
 use imprint_node_core::{Core, calls::Unary};
-use imprint_proto::v1::{self, position::At};
+use imprint_proto::v1;
+use prost::Message;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 
 pub(super) fn is_enabled(core: &Core) -> bool {
     core.node.settings.get(keys::CONSOLE_ACTIONS)
@@ -50,110 +51,58 @@ pub(super) async fn act<R: Unary>(
     result
 }
 
-#[derive(Deserialize)]
-pub(super) struct NewTopic {
-    name: String,
-    partitions: u32,
-    /// 0: the default.
-    replication: u32,
-    settings: BTreeMap<String, String>,
-}
-
-pub(super) async fn create_topic(
+pub(super) async fn review(
     core: &Core,
-    mut new: NewTopic,
+    change: Change,
     context: &CallContext,
 ) -> Result<Value, Failure> {
-    let transactions = new.settings.entry(TRANSACTIONS.name.to_owned());
-    transactions.or_insert_with(|| true.to_string());
-    let request = v1::CreateTopicRequest {
-        name: new.name,
-        partitions: new.partitions,
-        replication: new.replication,
-        settings: new.settings.into_iter().collect(),
-    };
-    let created = act(core, request, None, context).await?;
-    Ok(json!({ "warnings": created.warnings }))
-}
-
-#[derive(Deserialize)]
-pub(super) struct Reset {
-    group: String,
-    topic: String,
-    /// Null for all.
-    partition: Option<u32>,
-    to: Target,
-    #[serde(default)]
-    queue: bool,
-    #[serde(default)]
-    by_record_time: bool,
-    dry_run: bool,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum Target {
-    Start,
-    End,
-    Offset(#[serde(deserialize_with = "decimal")] u64),
-    TimeUs(u64),
-    Shift(i64),
-}
-
-pub(super) async fn reset_group(
-    core: &Core,
-    reset: Reset,
-    context: &CallContext,
-) -> Result<Value, Failure> {
-    let (at, shift) = match reset.to {
-        Target::Start => (Some(At::First(true)), None),
-        Target::End => (Some(At::Last(0)), None),
-        Target::Offset(offset) => (Some(At::Offset(offset)), None),
-        Target::TimeUs(time) => (Some(At::TimestampUs(time)), None),
-        Target::Shift(by) => (None, Some(by)),
-    };
-    let (to, dry_run) = (Some(v1::Position { at }), reset.dry_run);
-    let (group, topic) = (reset.group, reset.topic);
-    let response = if reset.queue {
-        let partitions = Vec::from_iter(reset.partition);
-        let request = v1::ResetQueueRequest {
-            group,
-            topic,
-            partitions,
-            to,
-            dry_run,
-            by_record_time: reset.by_record_time,
-            shift,
-        };
-        act(core, request, None, context).await?
-    } else {
-        let partitions = Vec::from_iter(reset.partition.map(|partition| v1::TopicPartition {
-            topic: topic.clone(),
-            partition,
-            topic_id: 0,
-        }));
-        let request = v1::SeekGroupRequest {
-            group,
-            partitions,
-            topic,
-            to,
-            dry_run,
-            by_record_time: reset.by_record_time,
-            shift,
-        };
-        act(core, request, None, context).await?
-    };
-    let results = response.results.iter().map(|one| {
+    let kind = Some(change.into_kind()?);
+    let change = Some(v1::Change { kind });
+    let review = act(core, v1::ReviewRequest { change }, None, context).await?;
+    let facts = review.facts.iter().map(|fact| {
         json!({
-            "partition": one.partition,
-            "from": one.previous_offset.map(|offset| offset.to_string()),
-            "to": one.next_offset.to_string(),
-            "replayed": one.replayed.map(|count| count.to_string()),
-            "skipped": one.skipped.map(|count| count.to_string()),
-            "by_server_time": one.server_time_offset.map(|offset| offset.to_string()),
-            "by_record_time": one.record_time_offset.map(|offset| offset.to_string()),
-            "problem": one.error,
+            "name": fact.name,
+            "count": fact.count.map(figure::to_json),
+            "bytes": fact.bytes.map(figure::to_json),
+            "text": fact.text,
         })
     });
-    Ok(results.collect())
+    let plan = review.plan.unwrap_or_default().encode_to_vec();
+    Ok(json!({
+        "plan": STANDARD.encode(plan),
+        "question": review.question,
+        "facts": Value::from_iter(facts),
+        "warnings": review.warnings,
+        "resets": Value::from_iter(review.seeks.iter().map(reset)),
+    }))
+}
+
+#[derive(Deserialize)]
+pub(super) struct Reviewed {
+    plan: String,
+}
+
+pub(super) async fn confirm(
+    core: &Core,
+    Reviewed { plan }: Reviewed,
+    context: &CallContext,
+) -> Result<Value, Failure> {
+    let bytes = STANDARD.decode(plan).ok();
+    let plan = bytes.and_then(|bytes| v1::Plan::decode(bytes.as_slice()).ok());
+    let plan = Some(plan.ok_or_else(|| invalid("that is no plan of a review".to_owned()))?);
+    let done = act(core, v1::ConfirmRequest { plan }, None, context).await?;
+    Ok(done.seeks.iter().map(reset).collect())
+}
+
+fn reset(one: &v1::SeekResult) -> Value {
+    json!({
+        "partition": one.partition,
+        "from": one.previous_offset.map(|offset| offset.to_string()),
+        "to": one.next_offset.to_string(),
+        "replayed": one.replayed,
+        "skipped": one.skipped,
+        "by_server_time": one.server_time_offset.map(|offset| offset.to_string()),
+        "by_record_time": one.record_time_offset.map(|offset| offset.to_string()),
+        "problem": one.error,
+    })
 }

@@ -1,78 +1,148 @@
-//! The actions that change a topic's settings, delete a topic or a group, or change rights.
+//! The changes that the console's forms ask to review.
 
-use super::{Named, actions::act, invalid};
-use crate::{failure::Failure, request::CallContext};
-use imprint_node_core::Core;
-use imprint_proto::v1::{self, AclResource, AclRight, BindingOperation, BindingResource};
+use super::{decimal, invalid};
+use crate::{controller::settings::TRANSACTIONS, failure::Failure};
+use imprint_proto::v1::{
+    self, AclResource, AclRight, BindingOperation, BindingResource, change::Kind, position::At,
+};
 use serde::Deserialize;
-use serde_json::{Value, json};
 use std::collections::HashMap;
 
 #[derive(Deserialize)]
-pub(super) struct TopicChange {
-    name: String,
-    set: HashMap<String, String>,
-    unset: Vec<String>,
-    dry_run: bool,
-    #[serde(default)]
-    accept_deletion: bool,
+#[serde(rename_all = "snake_case")]
+pub(super) enum Change {
+    CreateTopic {
+        name: String,
+        partitions: u32,
+        /// 0: the default.
+        replication: u32,
+        settings: HashMap<String, String>,
+    },
+    UpdateTopic {
+        name: String,
+        set: HashMap<String, String>,
+        unset: Vec<String>,
+    },
+    UpdateClusterConfig {
+        set: HashMap<String, String>,
+        unset: Vec<String>,
+    },
+    DeleteTopic(String),
+    ResetGroup(Reset),
+    DeleteGroup(String),
+    Grant(Right),
+    Revoke(Right),
 }
 
-/// A dry run says what the change would delete.
-pub(super) async fn update_topic(
-    core: &Core,
-    change: TopicChange,
-    context: &CallContext,
-) -> Result<Value, Failure> {
-    let TopicChange {
-        name,
-        set,
-        unset,
-        dry_run,
-        accept_deletion,
-    } = change;
-    let response = match dry_run {
-        true => {
-            core.call(v1::PreviewTopicUpdateRequest { name, set, unset }, context)
-                .await?
-        }
-        false => {
-            act(
-                core,
-                v1::UpdateTopicRequest {
+impl Change {
+    pub(super) fn into_kind(self) -> Result<Kind, Failure> {
+        Ok(match self {
+            Self::CreateTopic {
+                name,
+                partitions,
+                replication,
+                mut settings,
+            } => {
+                let transactions = settings.entry(TRANSACTIONS.name.to_owned());
+                transactions.or_insert_with(|| true.to_string());
+                Kind::CreateTopic(v1::CreateTopicRequest {
                     name,
+                    partitions,
+                    replication,
+                    settings,
+                })
+            }
+            Self::UpdateTopic { name, set, unset } => Kind::UpdateTopic(v1::UpdateTopicRequest {
+                name,
+                set,
+                unset,
+                ..Default::default()
+            }),
+            Self::UpdateClusterConfig { set, unset } => {
+                Kind::UpdateClusterConfig(v1::UpdateClusterConfigRequest {
                     set,
                     unset,
-                    accept_deletion,
-                    move_keys: false,
-                },
-                None,
-                context,
-            )
-            .await?
+                    ..Default::default()
+                })
+            }
+            Self::DeleteTopic(name) => Kind::DeleteTopic(v1::DeleteTopicRequest { name }),
+            Self::ResetGroup(reset) => reset.into_kind(),
+            Self::DeleteGroup(group) => Kind::DeleteGroup(v1::DeleteGroupRequest { group }),
+            Self::Grant(right) => Kind::CreateAcls(v1::CreateAclsRequest {
+                acls: vec![right.grant()?],
+            }),
+            Self::Revoke(right) if right.kafka => {
+                let bindings = vec![right.binding()?];
+                Kind::DeleteBindings(v1::DeleteBindingsRequest { bindings })
+            }
+            Self::Revoke(right) => Kind::DeleteAcls(v1::DeleteAclsRequest {
+                acls: vec![right.grant()?],
+            }),
+        })
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct Reset {
+    group: String,
+    topic: String,
+    /// Null for all.
+    partition: Option<u32>,
+    to: Target,
+    #[serde(default)]
+    queue: bool,
+    #[serde(default)]
+    by_record_time: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Target {
+    Start,
+    End,
+    Offset(#[serde(deserialize_with = "decimal")] u64),
+    TimeUs(u64),
+    Shift(i64),
+}
+
+impl Reset {
+    fn into_kind(self) -> Kind {
+        let (at, shift) = match self.to {
+            Target::Start => (Some(At::First(true)), None),
+            Target::End => (Some(At::Last(0)), None),
+            Target::Offset(offset) => (Some(At::Offset(offset)), None),
+            Target::TimeUs(time) => (Some(At::TimestampUs(time)), None),
+            Target::Shift(by) => (None, Some(by)),
+        };
+        let (to, by_record_time) = (Some(v1::Position { at }), self.by_record_time);
+        let (group, topic, dry_run) = (self.group, self.topic, false);
+        if self.queue {
+            let partitions = Vec::from_iter(self.partition);
+            return Kind::ResetQueue(v1::ResetQueueRequest {
+                group,
+                topic,
+                partitions,
+                to,
+                dry_run,
+                by_record_time,
+                shift,
+            });
         }
-    };
-    Ok(json!({ "deletes": response.deletes, "deletes_stored": response.deletes_stored }))
-}
-
-pub(super) async fn delete_topic(
-    core: &Core,
-    Named { name }: Named,
-    context: &CallContext,
-) -> Result<Value, Failure> {
-    act(core, v1::DeleteTopicRequest { name }, None, context)
-        .await
-        .map(|_| json!({}))
-}
-
-pub(super) async fn delete_group(
-    core: &Core,
-    Named { name }: Named,
-    context: &CallContext,
-) -> Result<Value, Failure> {
-    act(core, v1::DeleteGroupRequest { group: name }, None, context)
-        .await
-        .map(|_| json!({}))
+        let partitions = Vec::from_iter(self.partition.map(|partition| v1::TopicPartition {
+            topic: topic.clone(),
+            partition,
+            topic_id: 0,
+        }));
+        Kind::SeekGroup(v1::SeekGroupRequest {
+            group,
+            partitions,
+            topic,
+            to,
+            dry_run,
+            by_record_time,
+            shift,
+        })
+    }
 }
 
 /// A grant or a Kafka ACL, as [`super::access`] lists it.
@@ -131,53 +201,4 @@ impl Right {
             prefix: self.prefix,
         })
     }
-}
-
-pub(super) async fn grant(
-    core: &Core,
-    right: Right,
-    context: &CallContext,
-) -> Result<Value, Failure> {
-    act(
-        core,
-        v1::CreateAclsRequest {
-            acls: vec![right.grant()?],
-        },
-        None,
-        context,
-    )
-    .await
-    .map(|_| json!({}))
-}
-
-pub(super) async fn revoke(
-    core: &Core,
-    right: Right,
-    context: &CallContext,
-) -> Result<Value, Failure> {
-    let count = match right.kafka {
-        true => act(
-            core,
-            v1::DeleteBindingsRequest {
-                bindings: vec![right.binding()?],
-            },
-            None,
-            context,
-        )
-        .await?
-        .deleted
-        .len(),
-        false => act(
-            core,
-            v1::DeleteAclsRequest {
-                acls: vec![right.grant()?],
-            },
-            None,
-            context,
-        )
-        .await?
-        .deleted
-        .len(),
-    };
-    Ok(json!({ "revoked": count > 0 }))
 }

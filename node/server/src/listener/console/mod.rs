@@ -70,23 +70,17 @@ enum Endpoint {
     Search,
     Node,
     ClusterConfig,
-    UpdateClusterConfig,
     Transactions,
     Transaction,
     Mirrors,
     Access,
-    CreateTopic,
+    Review,
+    Confirm,
     Produce,
     KeyHash,
-    ResetGroup,
     Subjects,
     Subject,
     Schema,
-    UpdateTopic,
-    DeleteTopic,
-    DeleteGroup,
-    Grant,
-    Revoke,
 }
 
 pub(super) fn routes() -> Vec<(&'static str, MethodRouter<Arc<Core>>)> {
@@ -106,26 +100,17 @@ pub(super) fn routes() -> Vec<(&'static str, MethodRouter<Arc<Core>>)> {
         ("/console/api/search", Endpoint::Search),
         ("/console/api/node", Endpoint::Node),
         ("/console/api/cluster-config", Endpoint::ClusterConfig),
-        (
-            "/console/api/update-cluster-config",
-            Endpoint::UpdateClusterConfig,
-        ),
         ("/console/api/transactions", Endpoint::Transactions),
         ("/console/api/transaction", Endpoint::Transaction),
         ("/console/api/mirrors", Endpoint::Mirrors),
         ("/console/api/access", Endpoint::Access),
-        ("/console/api/create-topic", Endpoint::CreateTopic),
+        ("/console/api/review", Endpoint::Review),
+        ("/console/api/confirm", Endpoint::Confirm),
         ("/console/api/produce", Endpoint::Produce),
         ("/console/api/key-hash", Endpoint::KeyHash),
-        ("/console/api/reset-group", Endpoint::ResetGroup),
         ("/console/api/subjects", Endpoint::Subjects),
         ("/console/api/subject", Endpoint::Subject),
         ("/console/api/schema", Endpoint::Schema),
-        ("/console/api/update-topic", Endpoint::UpdateTopic),
-        ("/console/api/delete-topic", Endpoint::DeleteTopic),
-        ("/console/api/delete-group", Endpoint::DeleteGroup),
-        ("/console/api/grant", Endpoint::Grant),
-        ("/console/api/revoke", Endpoint::Revoke),
     ];
     let mut routes = assets::routes();
     for (path, endpoint) in endpoints {
@@ -133,15 +118,9 @@ pub(super) fn routes() -> Vec<(&'static str, MethodRouter<Arc<Core>>)> {
             // A search is posted to keep its text out of the logs of proxies.
             Endpoint::Verify(_)
             | Endpoint::Search
-            | Endpoint::CreateTopic
             | Endpoint::Produce
-            | Endpoint::UpdateTopic
-            | Endpoint::UpdateClusterConfig
-            | Endpoint::DeleteTopic
-            | Endpoint::DeleteGroup
-            | Endpoint::Grant
-            | Endpoint::Revoke
-            | Endpoint::ResetGroup => MethodFilter::POST,
+            | Endpoint::Review
+            | Endpoint::Confirm => MethodFilter::POST,
             _ => MethodFilter::GET,
         };
         let handler =
@@ -197,25 +176,17 @@ async fn call(core: &Arc<Core>, endpoint: Endpoint, request: Request) -> Result<
         Endpoint::Search => search::step(core, read(body).await?, context).boxed(),
         Endpoint::Node => node::describe(core, parse(query)?, context).boxed(),
         Endpoint::ClusterConfig => node::cluster_config(core, context).boxed(),
-        Endpoint::UpdateClusterConfig => {
-            node::update_cluster_config(core, read(body).await?, context).boxed()
-        }
         Endpoint::Transactions => transactions::list(core, parse(query)?, context).boxed(),
         Endpoint::Transaction => transactions::describe(core, parse(query)?, context).boxed(),
         Endpoint::Mirrors => cluster::links(core, context).boxed(),
         Endpoint::Access => access::describe(core, context).boxed(),
-        Endpoint::CreateTopic => actions::create_topic(core, read(body).await?, context).boxed(),
+        Endpoint::Review => actions::review(core, read(body).await?, context).boxed(),
+        Endpoint::Confirm => actions::confirm(core, read(body).await?, context).boxed(),
         Endpoint::Produce => produce::produce(core, read(body).await?, context).boxed(),
         Endpoint::KeyHash => produce::defaults(core, parse(query)?, context).boxed(),
-        Endpoint::ResetGroup => actions::reset_group(core, read(body).await?, context).boxed(),
         Endpoint::Subjects => schemas::list(core, parse(query)?, context).boxed(),
         Endpoint::Subject => schemas::describe(core, parse(query)?, context).boxed(),
         Endpoint::Schema => schemas::get(core, parse(query)?, context).boxed(),
-        Endpoint::UpdateTopic => changes::update_topic(core, read(body).await?, context).boxed(),
-        Endpoint::DeleteTopic => changes::delete_topic(core, read(body).await?, context).boxed(),
-        Endpoint::DeleteGroup => changes::delete_group(core, read(body).await?, context).boxed(),
-        Endpoint::Grant => changes::grant(core, read(body).await?, context).boxed(),
-        Endpoint::Revoke => changes::revoke(core, read(body).await?, context).boxed(),
     };
     handler.await
 }

@@ -10,7 +10,6 @@ use imprint_node_core::Core;
 use imprint_proto::v1;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::collections::HashMap;
 
 #[derive(Deserialize)]
 pub(super) struct Query {
@@ -39,38 +38,7 @@ pub(super) async fn describe(
 }
 
 pub(super) async fn cluster_config(core: &Core, context: &CallContext) -> Result<Value, Failure> {
-    let mut described = config_value(&core.call(v1::GetClusterConfigRequest {}, context).await?);
-    described["may_configure"] = core
-        .may(context, Right::AlterConfigs, Resource::Cluster)
-        .into();
-    Ok(described)
-}
-
-#[derive(Deserialize)]
-pub(super) struct Change {
-    set: HashMap<String, String>,
-    unset: Vec<String>,
-    dry_run: bool,
-    accept_risks: bool,
-}
-
-pub(super) async fn update_cluster_config(
-    core: &Core,
-    change: Change,
-    context: &CallContext,
-) -> Result<Value, Failure> {
-    let request = v1::UpdateClusterConfigRequest {
-        set: change.set,
-        unset: change.unset,
-        dry_run: change.dry_run,
-        accept_risks: change.accept_risks,
-    };
-    Ok(config_value(
-        &super::actions::act(core, request, None, context).await?,
-    ))
-}
-
-fn config_value(config: &v1::ClusterConfig) -> Value {
+    let config = core.call(v1::GetClusterConfigRequest {}, context).await?;
     let settings = config.settings.iter().map(|one| {
         let key = keys::find(&one.name);
         json!({
@@ -82,5 +50,9 @@ fn config_value(config: &v1::ClusterConfig) -> Value {
             "meaning": key.map_or("", |key| key.doc),
         })
     });
-    json!({ "settings": Value::from_iter(settings), "risks": config.risks, "may_be_stale": config.may_be_stale })
+    Ok(json!({
+        "settings": Value::from_iter(settings),
+        "may_be_stale": config.may_be_stale,
+        "may_configure": core.may(context, Right::AlterConfigs, Resource::Cluster),
+    }))
 }

@@ -10,6 +10,7 @@ mod links;
 mod meanwhile;
 mod positions;
 mod process;
+mod questions;
 mod queues;
 mod quotas;
 mod safeguards;

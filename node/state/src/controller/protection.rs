@@ -270,7 +270,7 @@ mod tests {
         let activation = MoveVersion {
             from: state.versions.active(),
             to: state.versions.active() + 1,
-            features: vec![TOPIC_PROTECTION.to_owned()],
+            features: vec![crate::version::TOPIC_PROTECTION.to_owned()],
         };
         state.apply(Command::ActivateVersion(activation));
         state.apply(update("protected"));

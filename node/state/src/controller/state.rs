@@ -275,7 +275,7 @@ impl ControllerState {
     }
 
     /// Whether a topic other than an internal one was ever created, even if it is deleted now.
-    pub(super) fn has_had_user_topics(&self) -> bool {
+    pub fn has_had_user_topics(&self) -> bool {
         let internal = self.topics.values().filter(|topic| topic.is_internal());
         self.next_topic_id > 1 + internal.count() as u64
     }

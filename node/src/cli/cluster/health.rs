@@ -5,13 +5,12 @@ use crate::cli::exit::CliError;
 use crate::cli::{dial, output};
 use futures_util::{
     StreamExt,
-    stream::{self, FuturesUnordered},
+    stream::FuturesUnordered,
 };
 use imprint_client::{Admin, ClientError, Code, v1};
 use imprint_node_base::support::escape;
 use imprint_node_core::views::health::{self, Report};
 use serde_json::json;
-use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::timeout;
 

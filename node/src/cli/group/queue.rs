@@ -8,7 +8,7 @@ use crate::cli::time::{StartAt, TimeSpec};
 use crate::cli::{topic::warn, units};
 use clap::{Args, ValueEnum};
 use imprint_client::v1::{self, queue_settings::Start};
-use imprint_node_base::support::{escape, figure, suggest::suggest, units::format_duration};
+use imprint_node_base::support::{escape, figure, units::format_duration};
 use imprint_node_core::views::{
     group::{millis, name_of},
     queue::{Totals, next_due_ms, problems},

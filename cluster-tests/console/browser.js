@@ -1,6 +1,7 @@
 // Headless Chromium, and the checks that apply to every page.
 
 /** @import { Locator, Page } from "playwright-core" */
+/** @import { TestContext } from "node:test" */
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { join } from "node:path";
@@ -10,7 +11,7 @@ import axe from "axe-core";
 import { chromium } from "playwright-core";
 import { TARGET } from "./cluster.js";
 
-const PATIENCE_MS = 45_000;
+export const PATIENCE_MS = 45_000;
 const WIDE = { width: 1280, height: 860 };
 
 export function launch() {
@@ -33,9 +34,9 @@ export function launch() {
 export async function browserTests() {
   const browser = await launch();
   after(() => browser.close());
-  /** @type {(name: string, body: (page: Page) => Promise<void>) => void} */
+  /** @type {(name: string, body: (page: Page, test: TestContext) => Promise<void>) => void} */
   return (name, body) => {
-    test(name, async () => {
+    test(name, async (running) => {
       const context = await browser.newContext({ viewport: WIDE, timezoneId: "Asia/Kolkata", ignoreHTTPSErrors: true });
       const page = await context.newPage();
       page.setDefaultTimeout(PATIENCE_MS);
@@ -49,7 +50,7 @@ export async function browserTests() {
           faults.push(request.url());
       });
       try {
-        await body(page);
+        await body(page, running);
         assert.deepEqual(faults, []);
       } catch (error) {
         console.error(faults, (await page.locator("body").innerText()).slice(0, 2000));
@@ -100,8 +101,8 @@ export async function review(page, name) {
  * Repeats an assertion until it holds.
  * @param {() => Promise<unknown>} check
  */
-export async function eventually(check) {
-  for (const deadline = Date.now() + PATIENCE_MS; ; await sleep(100)) {
+export async function eventually(check, patienceMs = PATIENCE_MS) {
+  for (const deadline = Date.now() + patienceMs; ; await sleep(100)) {
     try {
       return await check();
     } catch (error) {

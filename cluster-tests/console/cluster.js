@@ -58,10 +58,14 @@ export class Cluster {
     for (const node of this.settings) await this.run(`cluster wait-ready --local --server ${node["listen.client"]}`);
   }
 
-  /** @param {number} id */
-  startNode(id) {
+  /**
+   * @param {number} id
+   * @param {string[]} wrapper A command that becomes the node, whose command line is appended to it.
+   */
+  startNode(id, wrapper = []) {
     const args = Object.entries(this.settings[id - 1]).map(([key, value]) => `--set=${key}=${value}`);
-    this.nodes[id - 1] = this.spawn(IMPRINT, ["serve", ...args], {});
+    const [program, ...rest] = [...wrapper, IMPRINT, "serve", ...args];
+    this.nodes[id - 1] = this.spawn(program, rest, wrapper.length ? { PATH: process.env.PATH } : {});
     this.nodes[id - 1].stderr?.on("data", (lines) => console.error(`node ${id}: ${lines}`));
   }
 
@@ -88,6 +92,21 @@ export class Cluster {
     const running = promisify(execFile)(IMPRINT, [...line.split(" "), "--timeout=120s"], { env: this.env });
     running.child.stdin?.end(input);
     return (await running).stdout.trim();
+  }
+
+  /**
+   * Runs a command of `imprint` that may fail. It asks only node 1, as that node's console does.
+   * @param {string} line Split at spaces.
+   * @param {string} [user]
+   * @returns {Promise<{ status: unknown, stdout: string, stderr: string }>}
+   */
+  attempt(line, user = this.env.IMPRINT_USER) {
+    const env = { ...this.env, IMPRINT_USER: user, IMPRINT_SERVER: this.settings[0]["listen.client"] };
+    return new Promise((resolve) => {
+      execFile(IMPRINT, line.split(" "), { env }, (error, stdout, stderr) =>
+        resolve({ status: error ? error.code : 0, stdout, stderr }),
+      );
+    });
   }
 
   /**

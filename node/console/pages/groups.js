@@ -9,8 +9,6 @@ import { plural, UNKNOWN } from "../format.js";
 import { figures, numeric, Table } from "../table.js";
 import { badge, card, code, empty, heading, link, loaded, notice } from "../widgets.js";
 
-const UNSAMPLED = { topics: [], lag: { value: null, missing: "not yet sampled" } };
-
 /** @param {number} members */
 export function groupBadge(members) {
   return members > 0 ? badge("good", "Active") : badge("neutral", "No members");
@@ -26,7 +24,11 @@ export function groupsPage({ cluster, history, session, signal }) {
   const list = new Remote(() => pages("groups", (page) => page.groups, signal)).follow(signal);
 
   /** @param {GroupSummary} group */
-  const sampled = ({ name }) => cluster.data?.lags.find((lag) => lag.group === name) ?? UNSAMPLED;
+  const sampled = ({ name, queue }) =>
+    cluster.data?.lags.find((lag) => lag.group === name) ?? {
+      topics: [],
+      lag: { value: null, missing: queue ? "without a position yet" : "not yet sampled" },
+    };
   /** @param {GroupSummary} group */
   const topics = (group) => sampled(group).topics.flatMap((topic, at) => [at > 0 && ", ", link("topics", topic)]);
   /** @type {Table<GroupSummary>} */

@@ -8,7 +8,7 @@ import { h } from "../dom.js";
 import { compact, duration, figure, integer, plural, rate, sentence, size, UNKNOWN } from "../format.js";
 import { sum } from "../history.js";
 import { numeric, Table } from "../table.js";
-import { badge, card, code, empty, heading, loaded, meter, route, stats } from "../widgets.js";
+import { badge, card, code, empty, heading, loaded, meter, notice, route, stats } from "../widgets.js";
 
 const MAX_FINDINGS = 20;
 const CHECK_EVERY_MS = 5000;
@@ -42,7 +42,7 @@ export function overviewPage({ cluster, history, signal }) {
     const id = data.id && h("span.muted.aside", { title: data.id }, `Cluster ${data.id.slice(0, 8)}`);
     return [
       heading("Overview", !cluster.error && verdict(health), id),
-      health.data && attention(health.data, details),
+      health.error ? notice("warning", sentence(health.error.message)) : health.data && attention(health.data, details),
       totals(data, details),
       h(
         "div.pair",

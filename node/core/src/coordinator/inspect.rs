@@ -18,11 +18,14 @@ use imprint_node_state::{
 use imprint_proto::paging::fold_pages;
 use imprint_proto::v1::{self, position::At};
 use std::{collections::BTreeMap, ops::Bound, sync::Arc, time::Duration};
+use tokio::time::Instant;
 
 /// Groups on a page when the caller doesn't say, and at most.
 pub(super) const PAGE_SIZE: usize = 1000;
 /// The staleness allowed to a local replica that measures lag in place of the leader.
 const MAX_STALENESS: Duration = Duration::from_secs(1);
+/// A description waits this long for the partitions that have no leader.
+const LEADER_WITHIN: Duration = Duration::from_secs(2);
 
 /// The page token after a group. An empty token ends the list, so that of the group "" is too long to be a name.
 pub(super) fn token_after(group: &str) -> String {
@@ -176,6 +179,10 @@ impl Coordinator {
         if description.queue {
             return Ok(description);
         }
+        // A partition without a leader must leave time for the reply.
+        let mut brief = context.within(context.left() * 3 / 4);
+        brief.patience = Some(Instant::now() + LEADER_WITHIN);
+        let context = &brief;
         let asks = topic_ids
             .into_iter()
             .zip(std::mem::take(&mut description.partitions))

@@ -3,10 +3,7 @@
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::{dial, output};
-use futures_util::{
-    StreamExt,
-    stream::FuturesUnordered,
-};
+use futures_util::{StreamExt, stream::FuturesUnordered};
 use imprint_client::{Admin, ClientError, Code, v1};
 use imprint_node_base::support::escape;
 use imprint_node_core::views::health::{self, Report};

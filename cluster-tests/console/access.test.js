@@ -60,7 +60,7 @@ test("a user sees only what their rights allow", async (page) => {
   await see(page, "lacks the describe right");
   await press(page, "Consumer groups");
   await hasTexts(column(page, 1), ["billing"]);
-  await hasTexts(column(page, 6), ["2"]);
+  await hasTexts(column(page, 6), ["at least 2 (the rest is hidden by rights)"]);
   assert.doesNotMatch(await (await page.waitForResponse(/api\/cluster/)).text(), /secret/);
   assert.equal(await page.evaluate(() => sessionStorage.length + localStorage.length + document.cookie.length), 0);
 

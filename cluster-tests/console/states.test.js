@@ -418,7 +418,8 @@ async function populate(cluster) {
   }
   await cluster.run("consume open --queue packers --count 1");
   await cluster.run("user create watcher");
-  await cluster.run("acl grant watcher describe --cluster-only");
+  await cluster.run("acl grant watcher describe --cluster");
+  await cluster.run("acl deny watcher describe --topic secret");
   await cluster.run("acl grant watcher describe --topic open* --group *");
 }
 

@@ -62,6 +62,7 @@ export interface Cluster {
   partition_count: number;
   /** The nodes that the sums include. */
   reporting: string[];
+  all_report: boolean;
   topics: TopicSummary[];
   lags: { group: string; topics: string[]; lag: Figure }[];
   /** Null without `describe` on the cluster. */
@@ -179,6 +180,7 @@ export interface GroupSummary {
 
 export interface Group extends Record<"lag" | "oldest_ms", Figure> {
   problems: string[];
+  missing: string | null;
   queue: false;
   generation: number;
   coordinator: string;
@@ -215,6 +217,7 @@ export interface Queue extends Record<"backlog" | "in_flight" | "redeliveries" |
   /** Null if no message waits or is delayed. */
   next_due_ms: number | null;
   problems: string[];
+  missing: string | null;
   queue: true;
   may_reset: boolean;
   may_delete: boolean;

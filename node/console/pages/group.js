@@ -63,7 +63,11 @@ export function groupPage(context, name) {
       }),
       chart("Lag over time", history, { Messages: `lag ${name}` }, compact),
       card("Members", null, members.view(data.members, empty("No consumer is connected"))),
-      card("Offsets", offsets.search("Filter by topic or member"), offsets.view(data.partitions, empty("No committed offsets"))),
+      card(
+        "Offsets",
+        offsets.search("Filter by topic or member"),
+        offsets.view(data.partitions, empty(data.missing ? `The offsets are ${data.missing}` : "No committed offsets")),
+      ),
     ];
   }
   const actions = () =>

@@ -27,7 +27,10 @@ export function groupsPage({ cluster, history, session, signal }) {
   const sampled = ({ name, queue }) =>
     cluster.data?.lags.find((lag) => lag.group === name) ?? {
       topics: [],
-      lag: { value: null, missing: queue ? "without a position yet" : "not yet sampled" },
+      lag: {
+        value: null,
+        missing: cluster.data?.all_report === false ? "unavailable" : queue ? "without a position yet" : "not yet sampled",
+      },
     };
   /** @param {GroupSummary} group */
   const topics = (group) => sampled(group).topics.flatMap((topic, at) => [at > 0 && ", ", link("topics", topic)]);

@@ -38,7 +38,7 @@ export function overviewPage({ cluster, history, signal }) {
       const topics = h("a", { href: route("topics") }, "See your topics");
       return [heading("Overview"), h("div.card", {}, empty("The overview needs the describe right on the cluster", topics))];
     }
-    health ??= new Remote(() => call("health", {}, signal)).follow(signal, CHECK_EVERY_MS);
+    health ??= new Remote(() => call("health", { keys: `${!health?.data}` }, signal)).follow(signal, CHECK_EVERY_MS);
     const id = data.id && h("span.muted.aside", { title: data.id }, `Cluster ${data.id.slice(0, 8)}`);
     return [
       heading("Overview", !cluster.error && verdict(health), id),

@@ -77,7 +77,11 @@ export function queueView(history, name) {
       }),
       h("div.pair", {}, chart("Backlog over time", history, { Messages: `lag ${name}` }, compact), settings(data)),
       card("Workers", null, workers.view(data.members, empty("No worker is connected"))),
-      card("Partitions", partitions.search("Filter by topic"), partitions.view(data.partitions, empty("No partitions"))),
+      card(
+        "Partitions",
+        partitions.search("Filter by topic"),
+        partitions.view(data.partitions, empty(`The partitions are ${data.missing}`)),
+      ),
       isOrdered && card("Blocked by key order", null, blockers.view(blocking, empty("No message is blocked"))),
     ];
   };

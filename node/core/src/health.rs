@@ -11,6 +11,7 @@ pub(super) use tiering::upload_problem;
 use super::{CONTROLLER, CoreParts, control::Control, disk_guard::DiskGuard, local::LocalNode};
 use imprint_node_base::{
     config::keys,
+    support::list,
     tls::{NodeTls, expired_certificate},
 };
 use imprint_node_state::{
@@ -285,7 +286,11 @@ impl Health {
         problems.extend(self.capacity_problems());
         problems.extend(self.connection_share_problem());
         problems.extend(self.node.peers.slow_links());
-        problems.truncate(MAX_PROBLEMS);
+        list::cut(
+            &mut problems,
+            MAX_PROBLEMS,
+            &format!("problem(s) of node {own}"),
+        );
         problems
     }
 

@@ -5,8 +5,13 @@ use imprint_node_base::{failure::Failure, request::CallContext};
 use imprint_proto::{paging::fold_pages, v1};
 use tonic::Code;
 
-/// This node, for this caller.
-pub struct Observer<'a>(pub &'a Core, pub &'a CallContext);
+/// This node, for one caller.
+pub struct Observer<'a> {
+    pub core: &'a Core,
+    pub context: &'a CallContext,
+    /// The check of keys reads messages, which counts as consumption. Without it, the last check's warning is repeated.
+    pub check_keys: bool,
+}
 
 impl Cluster for Observer<'_> {
     type Error = Failure;
@@ -16,8 +21,10 @@ impl Cluster for Observer<'_> {
     }
 
     async fn replication_status(&self) -> Result<v1::ReplicationStatus, Failure> {
-        let request = v1::GetReplicationStatusRequest { check_keys: true };
-        self.0.call(request, self.1).await
+        let request = v1::GetReplicationStatusRequest {
+            check_keys: self.check_keys,
+        };
+        self.core.call(request, self.context).await
     }
 
     async fn topics(&self) -> Result<Vec<String>, Failure> {
@@ -26,9 +33,10 @@ impl Cluster for Observer<'_> {
             |mut names: Vec<String>, page_token| async move {
                 let request = v1::ListTopicsRequest {
                     page_token,
+                    include_internal: true,
                     ..Default::default()
                 };
-                let page = self.0.call(request, self.1).await?;
+                let page = self.core.call(request, self.context).await?;
                 names.extend(page.topics.into_iter().map(|topic| topic.name));
                 Ok((names, page.next_page_token))
             },
@@ -41,6 +49,6 @@ impl Cluster for Observer<'_> {
             topic: topic.to_owned(),
             sample_compression: false,
         };
-        Ok(self.0.call(request, self.1).await?.partitions)
+        Ok(self.core.call(request, self.context).await?.partitions)
     }
 }

@@ -14,6 +14,7 @@ use super::{
 };
 use crate::routing::query::ask_each;
 use imprint_node_base::request::CallContext;
+use imprint_node_base::support::list;
 use imprint_node_state::{
     backend::Replica, consumer_groups::Shards, controller::GROUPS_TOPIC, forward::calls::Op,
     transactions::ProducerEpoch,
@@ -105,7 +106,7 @@ impl Detector<'_> {
         let mut stuck = Vec::new();
         for (found, one) in ask_each(checks).await.into_iter().flatten() {
             held.insert(found.group(), one);
-            if one.denials >= STUCK_AFTER_ROUNDS && stuck.len() < MAX_REPORTED {
+            if one.denials >= STUCK_AFTER_ROUNDS {
                 stuck.push(format!(
                     "partition {}/{}: the last stable offset is stuck at {}, where a transaction begins that its coordinator does not \
                      have open; committed reads stop there",
@@ -113,6 +114,7 @@ impl Detector<'_> {
                 ));
             }
         }
+        list::cut(&mut stuck, MAX_REPORTED, "stuck partition(s)");
         stuck
     }
 
@@ -195,8 +197,9 @@ impl Detector<'_> {
                 checks.push(self.check_offset(found, offset, group));
             }
         }
-        let beyond = ask_each(checks).await.into_iter().flatten();
-        beyond.take(MAX_REPORTED).collect()
+        let mut beyond = Vec::from_iter(ask_each(checks).await.into_iter().flatten());
+        list::cut(&mut beyond, MAX_REPORTED, "offset(s) beyond the end");
+        beyond
     }
 
     async fn find_highest(&self, log: GroupId, highest: &mut Highest) {

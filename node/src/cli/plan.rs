@@ -57,11 +57,12 @@ pub async fn delete_each(
 
 /// For a command that repeats its own dry run after the answer: fails unless `holds`.
 pub fn check_unchanged(holds: bool, what: &str) -> Result<(), CliError> {
+    holds.then_some(()).ok_or_else(|| outdated(what))
+}
+
+pub fn outdated(what: &str) -> CliError {
     let message = format!("since the question, {what}. Nothing was changed; run the command again");
-    match holds {
-        true => Ok(()),
-        false => Err(CliError::refused(Reason::Stale.name(), &message)),
-    }
+    CliError::refused(Reason::Stale.name(), &message)
 }
 
 /// The inner error refuses this change, and the outer one every change.

@@ -8,3 +8,11 @@ pub fn abridged(mut items: impl Iterator<Item = String>, most: usize) -> String 
         more => format!("{named} and {more} more"),
     }
 }
+
+/// Keeps the first `most` sentences, and adds one that counts the other `what`.
+pub fn cut(sentences: &mut Vec<String>, most: usize, what: &str) {
+    if let more @ 1.. = sentences.len().saturating_sub(most) {
+        sentences.truncate(most);
+        sentences.push(format!("and {more} more {what}"));
+    }
+}

@@ -208,15 +208,15 @@ impl Fetch {
         !matches!(stored, Ok((sample, true)) if !sample.is_scattered())
     }
 
-    /// Checks topics for [`WITHIN`], and names all that the caller may see and whose keys arrived by two hashes at their last check.
-    pub async fn mixed_keys_warning(&self, context: &CallContext) -> Option<String> {
+    /// If it `reads`, checks topics for [`WITHIN`]. Names all that the caller may see and whose keys arrived by two hashes at their last check.
+    pub async fn mixed_keys_warning(&self, reads: bool, context: &CallContext) -> Option<String> {
         let state = self.node.controller();
         let reading = &step(context);
         let mut topics = Vec::from_iter(state.topics.values().filter(|one| !one.is_internal()));
         let last = self.key_checks.lock().last_topic.clone();
         let (before, after) = topics.split_at(topics.partition_point(|topic| topic.name <= last));
         for topic in after.iter().chain(before) {
-            if reading.left().is_zero() {
+            if !reads || reading.left().is_zero() {
                 break;
             }
             let (sample, is_whole) = self.recent_keys(topic, reading).await;

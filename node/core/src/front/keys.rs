@@ -63,12 +63,7 @@ impl Core {
         request: v1::GetReplicationStatusRequest,
         context: &CallContext,
     ) -> Result<v1::ReplicationStatus, Failure> {
-        let keys = async {
-            match request.check_keys {
-                true => Box::pin(self.fetch.mixed_keys_warning(context)).await,
-                false => None,
-            }
-        };
+        let keys = Box::pin(self.fetch.mixed_keys_warning(request.check_keys, context));
         let status = self.operations.get_replication_status(request, context);
         let (status, keys) = futures_util::future::join(status, keys).await;
         let mut status = status?;

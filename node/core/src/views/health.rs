@@ -1,6 +1,5 @@
 //! The one list of a cluster's problems.
 
-use crate::replicated::InternalTopic;
 use futures_util::{StreamExt, stream};
 use imprint_proto::v1;
 use std::{
@@ -25,12 +24,11 @@ pub trait Cluster: Sync {
 
     fn code(error: &Self::Error) -> Code;
 
-    /// With the check of keys.
     fn replication_status(
         &self,
     ) -> impl Future<Output = Result<v1::ReplicationStatus, Self::Error>> + Send;
 
-    /// Without the internal ones.
+    /// Those to check, internal ones included.
     fn topics(&self) -> impl Future<Output = Result<Vec<String>, Self::Error>> + Send;
 
     fn partitions(
@@ -55,6 +53,7 @@ pub async fn check<C: Cluster>(
     limit: Duration,
 ) -> Result<Report, C::Error> {
     let (mut problems, mut warnings) = (node_problems(status), Vec::new());
+    let mut leaderless = 0;
     let wait = if problems.is_empty() {
         limit
     } else {
@@ -63,23 +62,26 @@ pub async fn check<C: Cluster>(
     match attempt::<C, _>("ask all nodes", wait, cluster.replication_status()).await? {
         Ok(survey) => {
             problems.extend(survey.problems);
-            warnings = survey.warnings;
+            (warnings, leaderless) = (survey.warnings, survey.leaderless_partitions);
         }
         Err(problem) => problems.push(problem),
     }
     // Listing topics needs a controller, and its absence is already reported.
     if status.controller_leader != 0 {
-        let work = async {
-            let topics = cluster.topics().await?;
-            if let hidden @ 1.. = status.topics.saturating_sub(topics.len() as u64) {
-                warnings.push(format!(
-                    "{hidden} topic(s) are hidden by rights, so their partitions are not checked"
-                ));
+        match attempt::<C, _>("check all topics", limit + MAX_LAG, check_topics(cluster)).await? {
+            Ok((found, checked)) => {
+                problems.extend(found);
+                let all = status.partitions + status.internal_partitions;
+                if let hidden @ 1.. = all.saturating_sub(checked as u64) {
+                    warnings.push(format!("{hidden} partition(s) are hidden by rights, so their replicas are not checked"));
+                    problems.extend(
+                        (leaderless > 0)
+                            .then(|| format!("{leaderless} partition(s) have no leader")),
+                    );
+                }
             }
-            check_topics(cluster, &topics).await
-        };
-        let found = attempt::<C, _>("check all topics", limit + MAX_LAG, work).await?;
-        problems.extend(found.unwrap_or_else(|problem| vec![problem]));
+            Err(problem) => problems.push(problem),
+        }
     }
     let mut told = BTreeSet::new();
     problems.retain(|problem| told.insert(problem.clone()));
@@ -127,8 +129,9 @@ fn node_problems(status: &v1::GetStatusResponse) -> Vec<String> {
     problems
 }
 
-async fn check_topics<C: Cluster>(cluster: &C, topics: &[String]) -> Result<Vec<String>, C::Error> {
-    let first = describe(cluster, topics).await?;
+/// Also counts the partitions.
+async fn check_topics<C: Cluster>(cluster: &C) -> Result<(Vec<String>, usize), C::Error> {
+    let first = describe_all(cluster).await?;
     let committed: HashMap<u64, u64> = first
         .iter()
         .map(|(_, partition)| (partition.partition_id, partition.commit_offset))
@@ -141,28 +144,19 @@ async fn check_topics<C: Cluster>(cluster: &C, topics: &[String]) -> Result<Vec<
         each.collect()
     };
     if problems(first).is_empty() {
-        return Ok(Vec::new());
+        return Ok((Vec::new(), committed.len()));
     }
     tokio::time::sleep(MAX_LAG).await;
-    Ok(problems(describe(cluster, topics).await?))
+    Ok((problems(describe_all(cluster).await?), committed.len()))
 }
 
 /// Every partition with its topic's name, internal ones included.
 pub async fn describe_all<C: Cluster>(
     cluster: &C,
 ) -> Result<Vec<(String, v1::PartitionDescription)>, C::Error> {
-    describe(cluster, &cluster.topics().await?).await
-}
-
-async fn describe<C: Cluster>(
-    cluster: &C,
-    topics: &[String],
-) -> Result<Vec<(String, v1::PartitionDescription)>, C::Error> {
-    let mut described = stream::iter(Vec::from_iter(
-        topics.iter().cloned().chain(InternalTopic::names()),
-    ))
-    .map(|topic: String| async move { (cluster.partitions(&topic).await, topic) })
-    .buffered(TOPICS_AT_ONCE);
+    let mut described = stream::iter(cluster.topics().await?)
+        .map(|topic: String| async move { (cluster.partitions(&topic).await, topic) })
+        .buffered(TOPICS_AT_ONCE);
     let mut all = Vec::new();
     while let Some((partitions, topic)) = described.next().await {
         match partitions {

@@ -5,7 +5,9 @@
 # With fewer than three nodes they never can.
 case $(imprint member list --timeout 5s | grep -c '^ *[0-9]') in 1 | 2) exit 0 ;; esac
 end=$(($(date +%s) + $1))
-until imprint member can-stop "$IMPRINT_NODE_ID" --wait --allow-offline --timeout 5s; do
+# An image before 0.1.9 lacks the flag.
+offline=$(imprint member can-stop --help | grep -o -m1 -e --allow-offline)
+until imprint member can-stop "$IMPRINT_NODE_ID" --wait ${offline:+"--allow-offline"} --timeout 5s; do
   [ "$(date +%s)" -lt "$end" ] || exit 1
   # It has lost the majority already, as when all pods are deleted.
   imprint cluster wait-ready --local --timeout 10s || exit 0

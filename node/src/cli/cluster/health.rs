@@ -6,6 +6,7 @@ use crate::cli::{dial, output};
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use imprint_client::{Admin, ClientError, Code, v1};
 use imprint_node_base::support::escape;
+use imprint_node_core::replicated::InternalTopic;
 use imprint_node_core::views::health::{self, Report};
 use serde_json::json;
 use std::time::Duration;
@@ -100,7 +101,8 @@ impl health::Cluster for Remote<'_> {
 
     async fn topics(&self) -> Result<Vec<String>, ClientError> {
         let topics = self.0.list_topics().await?;
-        Ok(topics.into_iter().map(|topic| topic.name).collect())
+        let names = topics.into_iter().map(|topic| topic.name);
+        Ok(names.chain(InternalTopic::names()).collect())
     }
 
     async fn partitions(&self, topic: &str) -> Result<Vec<v1::PartitionDescription>, ClientError> {

@@ -72,8 +72,7 @@ fn member_table(group: &v1::GroupDescription) -> String {
         "HEARTBEAT" => member.last_heartbeat_ms.map_or("not yet".to_owned(), |heard| millis(heard) + " ago"),
         "SESSION" => millis(member.session_timeout_ms.into()),
         "PARTITIONS" => match member.partitions.as_slice() {
-            [] => "none".to_owned(),
-            owned => named(owned.iter().map(|one| (&*one.topic, one.partition))),
+            [] => group.missing().words().unwrap_or("none").to_owned(), owned => named(owned.iter().map(|one| (&*one.topic, one.partition))),
         },
     }
 }

@@ -12,6 +12,7 @@ mod verdict;
 
 pub(super) use verdict::warn_before_deletion;
 
+use super::plan::outdated;
 use super::{context::Context, exit::CliError, output};
 use clap::{Args, Subcommand};
 use imprint_client::v1;
@@ -165,13 +166,6 @@ impl Selection {
         }
         Ok(self.only(shown.iter().map(|(id, _)| *id).collect()))
     }
-}
-
-/// The plan of a question no longer holds. Each command reads it again after the answer, since a node before 0.1.9 would not notice.
-fn outdated(change: &str) -> CliError {
-    let message =
-        format!("{change} since the question, so nothing was done: run the command again");
-    CliError::refused("STALE", &message)
 }
 
 pub async fn run(context: &Context, command: MirrorCommand) -> Result<(), CliError> {

@@ -370,7 +370,7 @@ fn change_since(shown: &v1::Link, now: &v1::Link) -> Option<String> {
     let mut pairs = shown.mirrors.iter().zip(&now.mirrors);
     if let Some((grown, _)) = pairs.find(|(before, after)| most(after) > most(before)) {
         return Some(format!(
-            "the lag of {} has grown, or become unknown,",
+            "the lag of {} has grown, or become unknown",
             grown.topic
         ));
     }

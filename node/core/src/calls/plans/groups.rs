@@ -1,7 +1,7 @@
 //! Plans that reset and delete a consumer group or a queue.
 
 use super::{Draft, by_position, check_partitions, partial, topic_in};
-use crate::{Core, ask_each, queues::QueueDetail};
+use crate::{Core, access::Action, ask_each, queues::QueueDetail};
 use imprint_node_base::{
     access::{Resource, Right},
     failure::{Failure, Reason},
@@ -9,7 +9,7 @@ use imprint_node_base::{
     support::list::abridged,
 };
 use imprint_node_state::controller::{ControllerState, TopicRecord};
-use imprint_proto::v1::{self, Figure, Missing};
+use imprint_proto::v1::{self, Figure, Missing, change::Kind, position::At};
 use std::{collections::BTreeMap, time::Duration};
 
 /// The offsets in one topic that a deletion lists.
@@ -54,10 +54,7 @@ fn of_seeks(
     topic: &TopicRecord,
     mut seeks: Vec<v1::SeekResult>,
 ) -> Result<Draft, Failure> {
-    let results = seeks
-        .iter()
-        .map(|it| (it.partition, it.reason.as_str(), it.error.as_str()));
-    check_partitions("reset", &Vec::from_iter(results))?;
+    check_seeks(&seeks)?;
     seeks.iter_mut().for_each(add_effect);
     let mut draft = Draft::new(question);
     draft.name_topic(topic);
@@ -75,10 +72,60 @@ fn add_effect(seek: &mut v1::SeekResult) {
     }
 }
 
+fn check_seeks(seeks: &[v1::SeekResult]) -> Result<(), Failure> {
+    let results = seeks
+        .iter()
+        .map(|it| (it.partition, it.reason.as_str(), it.error.as_str()));
+    check_partitions("reset", &Vec::from_iter(results))
+}
+
+pub(super) fn goes_to_start(kind: &Kind) -> bool {
+    let to = match kind {
+        Kind::SeekGroup(request) => request.to,
+        Kind::ResetQueue(request) => request.to,
+        _ => None,
+    };
+    matches!(to.and_then(|to| to.at), Some(At::First(_)))
+}
+
+/// Moves no partition unless each still has its offset.
 pub(super) async fn seek_to(
     core: &Core,
     request: &v1::SeekGroupRequest,
     offsets: &BTreeMap<u32, u64>,
+    context: &CallContext,
+) -> Result<Vec<v1::SeekResult>, Failure> {
+    let line = format!(
+        "SeekGroup {{ group: {:?}, topic: {:?}, offsets: {offsets:?} }}",
+        request.group, request.topic
+    );
+    let action = core
+        .node
+        .access
+        .audit_always(request, Some(line), context)?;
+    let seek = |dry_run| seek_each(core, request, (offsets, dry_run), context);
+    let result = match check_seeks(&seek(true).await) {
+        Ok(()) => Ok(seek(false).await),
+        Err(failure) => Err(failure),
+    };
+    audited(action, result)
+}
+
+fn audited(
+    action: Action,
+    result: Result<Vec<v1::SeekResult>, Failure>,
+) -> Result<Vec<v1::SeekResult>, Failure> {
+    match &result {
+        Ok(seeks) => action.ended_in_parts(seeks.iter().map(|one| one.reason.as_str())),
+        Err(failure) => action.ended(Some(failure)),
+    }
+    result
+}
+
+async fn seek_each(
+    core: &Core,
+    request: &v1::SeekGroupRequest,
+    (offsets, dry_run): (&BTreeMap<u32, u64>, bool),
     context: &CallContext,
 ) -> Vec<v1::SeekResult> {
     let (steps, mut calls) = (by_position(offsets), Vec::new());
@@ -93,9 +140,10 @@ pub(super) async fn seek_to(
             topic: request.topic.clone(),
             partitions: partitions.collect(),
             to: Some(*position),
+            dry_run,
             ..Default::default()
         };
-        calls.push(core.call(seek, context));
+        calls.push(core.coordinator.seek_group(seek, context));
     }
     let results = ask_each(calls).await;
     let mut seeks: Vec<v1::SeekResult> = Vec::new();
@@ -130,16 +178,8 @@ pub(super) async fn reset_to(
     );
     let access = &core.node.access;
     let action = access.audit_always(&request, Some(line), context)?;
-    match core.queues.reset_queue_to(request, offsets, context).await {
-        Ok(done) => {
-            action.ended_in_parts(done.results.iter().map(|one| one.reason.as_str()));
-            Ok(done.results)
-        }
-        Err(failure) => {
-            action.ended(Some(&failure));
-            Err(failure)
-        }
-    }
+    let done = core.queues.reset_queue_to(request, offsets, context).await;
+    audited(action, done.map(|done| done.results))
 }
 
 pub(super) async fn deletion(

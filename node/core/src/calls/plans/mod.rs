@@ -22,6 +22,7 @@ use imprint_node_base::{
     access::Principal,
     failure::{Failure, Reason, Subreason},
     request::CallContext,
+    support::btree,
 };
 use imprint_node_state::controller::{ControllerState, TopicRecord};
 use imprint_proto::v1::{self, Figure, Missing, change::Kind, position::At};
@@ -32,21 +33,25 @@ pub(super) struct Plans<'a>(pub &'a Core);
 
 /// The rights of the change's own call. The handlers refuse a request without a change.
 pub(super) fn needs<'a>(change: Option<&'a v1::Change>, caller: &Principal) -> Vec<Need<'a>> {
-    match change.and_then(|change| change.kind.as_ref()) {
-        None => Vec::new(),
-        Some(Kind::CreateTopic(request)) => request.needs(caller),
-        Some(Kind::UpdateTopic(request)) => request.needs(caller),
-        Some(Kind::DeleteTopic(request)) => request.needs(caller),
-        Some(Kind::TrimTopic(request)) => request.needs(caller),
-        Some(Kind::SeekGroup(request)) => request.needs(caller),
-        Some(Kind::ResetQueue(request)) => request.needs(caller),
-        Some(Kind::DeleteGroup(request)) => request.needs(caller),
-        Some(Kind::DeleteSchema(request)) => request.needs(caller),
-        Some(Kind::UpdateClusterConfig(request)) => request.needs(caller),
-        Some(Kind::CreateAcls(request)) => request.needs(caller),
-        Some(Kind::DeleteAcls(request)) => request.needs(caller),
-        Some(Kind::DeleteBindings(request)) => request.needs(caller),
-        Some(Kind::DeleteUser(request)) => request.needs(caller),
+    let kind = change.and_then(|change| change.kind.as_ref());
+    kind.map_or(Vec::new(), |kind| request_of(kind).needs(caller))
+}
+
+fn request_of(kind: &Kind) -> &dyn Rule {
+    match kind {
+        Kind::CreateTopic(request) => request,
+        Kind::UpdateTopic(request) => request,
+        Kind::DeleteTopic(request) => request,
+        Kind::TrimTopic(request) => request,
+        Kind::SeekGroup(request) => request,
+        Kind::ResetQueue(request) => request,
+        Kind::DeleteGroup(request) => request,
+        Kind::DeleteSchema(request) => request,
+        Kind::UpdateClusterConfig(request) => request,
+        Kind::CreateAcls(request) => request,
+        Kind::DeleteAcls(request) => request,
+        Kind::DeleteBindings(request) => request,
+        Kind::DeleteUser(request) => request,
     }
 }
 
@@ -78,10 +83,28 @@ impl Plans<'_> {
         context: &CallContext,
     ) -> Result<v1::ConfirmResponse, Failure> {
         let (core, plan) = (self.0, request.plan.unwrap_or_default());
-        let (mut kind, offsets) = (kind_of(plan.change)?, BTreeMap::from_iter(plan.offsets));
+        let (mut kind, mut offsets) = (kind_of(plan.change)?, BTreeMap::from_iter(plan.offsets));
         let state = core.router.current_state(context).await?;
-        let now = self.dry_run(&mut kind, &state, context).await?;
-        now.check_premises(&plan.premises)?;
+        let now = self.dry_run(&mut kind, &state, context).await;
+        let now = match now.and_then(|now| now.check_premises(&plan.premises).map(|()| now)) {
+            Ok(now) => now,
+            Err(failure) => {
+                core.node
+                    .access
+                    .admit(request_of(&kind), context)?
+                    .ended(Some(&failure));
+                return Err(failure);
+            }
+        };
+        if groups::goes_to_start(&kind) {
+            // Retention may have moved it.
+            offsets = btree::map(
+                now.shown
+                    .seeks
+                    .iter()
+                    .map(|it| (it.partition, it.next_offset)),
+            );
+        }
         let mut done = v1::ConfirmResponse::default();
         match kind {
             Kind::CreateTopic(request) => _ = core.call(request, context).await?,
@@ -96,7 +119,9 @@ impl Plans<'_> {
                 done.trims = topics::trim_to(core, &request, &offsets, context).await;
             }
             Kind::SeekGroup(request) => {
-                done.seeks = groups::seek_to(core, &request, &offsets, context).await;
+                done.seeks = groups::seek_to(core, &request, &offsets, context)
+                    .boxed()
+                    .await?;
             }
             Kind::ResetQueue(request) => {
                 let reset = groups::reset_to(core, request, &offsets, context);

@@ -68,10 +68,7 @@ pub(super) async fn deletion(
     draft.fact("In the bucket").bytes = Some(stored.bucket_bytes);
     let groups = draft.fact("Groups that read it");
     (groups.count, groups.text) = (Some(count), names);
-    // A lower bound that was shown stays true.
-    draft.rests_on(
-        stored.written.if_exact(),
-        format!("the count of messages in topic {name} has changed: stop its producers"),
+    draft.rests_on(stored.written, format!("the count of messages in topic {name} has changed, or a partition has left or returned: stop its producers"),
     );
     Ok(draft)
 }

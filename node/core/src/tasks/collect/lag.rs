@@ -21,6 +21,17 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
     let help = "Age of the oldest message that a consumer group has not read; 0 if there is none, or no offset is committed";
     let seconds = lags().map(|(lag, _)| (labels(lag), lag.age_ms as f64 / 1000.0));
     gauges(encoder, "group_lag_seconds", help, seconds)?;
+    let help = "1 for a consumer group's partition whose lag is unknown: it is unavailable, or a Kafka group has not committed there";
+    let unknown = logs
+        .iter()
+        .flat_map(|lags| lags.iter())
+        .filter(|lag| lag.messages.if_exact().is_none());
+    gauges(
+        encoder,
+        "group_lag_unknown",
+        help,
+        unknown.map(|lag| (labels(lag), 1_i64)),
+    )?;
     let help = "Abandoned consumer groups that this node deleted to make room for others";
     let evicted = ConstCounter::new(core.parts.shards.evicted());
     single(encoder, "groups_evicted", help, &evicted)?;

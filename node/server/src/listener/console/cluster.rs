@@ -91,18 +91,28 @@ pub(super) async fn describe(core: &Core, context: &CallContext) -> Value {
         "topic_count": status.topics,
         "partition_count": status.partitions,
         "reporting": Value::from_iter(snapshot.reporting.iter().map(ToString::to_string)),
-        "topics": Value::from_iter(topics),
+        "all_report": snapshot.reporting.len() == state.nodes.len(),
+    "topics": Value::from_iter(topics),
         "lags": Value::from_iter(lags),
         "details": details,
     })
 }
 
 /// As `imprint cluster health`.
-pub(super) async fn health(core: &Core, context: &CallContext) -> Result<Value, Failure> {
+pub(super) async fn health(
+    core: &Core,
+    check_keys: bool,
+    context: &CallContext,
+) -> Result<Value, Failure> {
     let limit = super::TIMEOUT * 3 / 4;
+    let (status, context) = (core.status_for(context), &within(3 * limit, context));
     let report = health::check(
-        &Observer(core, &within(3 * limit, context)),
-        &core.status_for(context),
+        &Observer {
+            core,
+            context,
+            check_keys,
+        },
+        &status,
         limit,
     )
     .await?;

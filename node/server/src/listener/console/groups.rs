@@ -57,7 +57,8 @@ pub(super) async fn describe(
         "may_reset": super::actions::may_reset(core, &group.group, context),
         "may_delete": super::actions::may_delete_group(core, &group.group, context),
         "kafka_state": group.kafka_state,
-        "members": members(&group.members, &group.partitions),
+        "members": members(&group.members, &group.partitions, group.missing()),
+    "missing": group.missing().words(),
         "partitions": Value::from_iter(partitions),
     }))
 }
@@ -127,18 +128,23 @@ async fn describe_queue(
         "may_reset": super::actions::may_reset(core, &queue.group, context),
         "may_delete": super::actions::may_delete_group(core, &queue.group, context),
         "coordinator": queue.coordinator_node.to_string(),
-        "members": members(&queue.members, &[]),
+        "members": members(&queue.members, &[], queue.missing()),
+    "missing": queue.missing().words(),
         "partitions": Value::from_iter(partitions),
         "settings": settings,
     }))
 }
 
-fn members(members: &[v1::GroupMember], partitions: &[v1::GroupPartition]) -> Value {
+fn members(
+    members: &[v1::GroupMember],
+    partitions: &[v1::GroupPartition],
+    missing: v1::Missing,
+) -> Value {
     Value::from_iter(members.iter().map(|one| {
         let owned = partitions.iter().filter(|it| it.owner == one.member_id);
         json!({
             "id": one.member_id,
-            "lag": to_json(owned.map(group_view::lag_in).sum()),
+            "lag": to_json(owned.map(group_view::lag_in).chain(group_view::unlisted(missing)).sum()),
         "static_name": one.static_name,
             "client": one.client,
             "host": one.host,

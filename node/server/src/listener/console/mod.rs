@@ -168,7 +168,7 @@ async fn call(core: &Arc<Core>, endpoint: Endpoint, request: Request) -> Result<
     let handler = match endpoint {
         Endpoint::Session => return Ok(session(core, context)),
         Endpoint::Cluster => cluster::describe(core, context).map(Ok).boxed(),
-        Endpoint::Health => cluster::health(core, context).boxed(),
+        Endpoint::Health => cluster::health(core, query == "keys=true", context).boxed(),
         Endpoint::Topic => topic::describe(core, parse(query)?, context).boxed(),
         Endpoint::Verify(turn) => topic::verify(core, turn, parse(query)?, context).boxed(),
         Endpoint::Groups => groups::list(core, parse(query)?, context).boxed(),

@@ -438,10 +438,10 @@ async function compareHealth(page, cluster, user, state) {
     assert.equal(await page.getByText("The data below is out of date").count(), 1);
     return;
   }
-  // Health needs rights on the internal topics, and a node that starts without a majority cannot check a stored user's password.
+  // A node that starts without a majority cannot check a stored user's password.
   if (user !== "admin" && !stdout) {
-    assert.ok(status === 4 ? state.lacksMajority : stderr.includes("PERMISSION_DENIED"), stderr);
-    assert.match(shown.verdict, status === 4 ? /^(Health unknown)?$/ : /^Health unknown$/);
+    assert.ok(status === 4 && state.lacksMajority, stderr);
+    assert.match(shown.verdict, /^(Health unknown)?$/);
     assert.deepEqual([shown.problems, shown.warnings], [[], []]);
     return;
   }

@@ -185,7 +185,6 @@ mod tests {
             (3, "control", "none"),
             (4, "describe", "none"),
             (5, "read_index", "none"),
-            (6, "digest", "none"),
             (7, "trim", "request"),
             (10, "group", "none"),
             (11, "place", "none"),

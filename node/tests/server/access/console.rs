@@ -26,8 +26,9 @@ async fn every_console_route_follows_its_rule() {
                 assert_eq!(anonymous, 200, "{path}");
                 continue;
             }
-            Some("session" | "cluster" | "groups" | "transactions" | "access" | "subjects") => &[],
-            Some("topic" | "key-hash") => &[(Describe, Topic)],
+            Some("session" | "cluster" | "groups" | "access" | "subjects") => &[],
+            // The query names a topic.
+            Some("topic" | "key-hash" | "transactions") => &[(Describe, Topic)],
             // Either of two rights suffices.
             Some("subject" | "schema") => {
                 let user = secured.user_with(&[(Describe, Topic)]).await;

@@ -129,8 +129,11 @@ async fn each_acknowledgement_has_an_outcome_whatever_becomes_of_the_receiving()
         reason(queues.receive(receive(&[])).await),
         "PERMISSION_DENIED"
     );
-    let left = state(client, "q").await;
-    assert_eq!((left.accepted, left.in_flight), (2, 1));
+    let left = queues.describe("q").await.unwrap().partitions;
+    let left = left
+        .iter()
+        .map(|one| (&*one.topic, one.accepted, one.in_flight));
+    assert_eq!(Vec::from_iter(left), [("dead", 0, 0), ("t", 2, 1)]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,7 +1,7 @@
 //! `grpc.health.v1`: serving means that a write through this node would work.
 
+use super::services;
 use imprint_node_core::Core;
-use imprint_proto::v1::{admin_service_server, group_service_server, log_service_server};
 use imprint_raft::timers;
 use std::{sync::Arc, time::Duration};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
@@ -10,21 +10,6 @@ use tonic_health::{ServingStatus, server::HealthReporter};
 /// How often readiness is looked at; more often while somebody may wait for it.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 const LOOK_EVERY_UNREADY: Duration = Duration::from_millis(10);
-
-const SERVICES: [&str; 12] = [
-    "",
-    log_service_server::SERVICE_NAME,
-    admin_service_server::SERVICE_NAME,
-    group_service_server::SERVICE_NAME,
-    imprint_proto::v1::queue_service_server::SERVICE_NAME,
-    imprint_proto::v1::access_service_server::SERVICE_NAME,
-    imprint_proto::v1::transaction_service_server::SERVICE_NAME,
-    imprint_proto::v1::backup_service_server::SERVICE_NAME,
-    imprint_proto::v1::member_service_server::SERVICE_NAME,
-    imprint_proto::v1::operations_service_server::SERVICE_NAME,
-    imprint_proto::v1::mirror_service_server::SERVICE_NAME,
-    imprint_proto::v1::schema_service_server::SERVICE_NAME,
-];
 
 /// Keeps the reporter up to date until the node stops; then reports NOT_SERVING and cancels `stopped`.
 /// The first status is reported before this returns, since a new reporter says SERVING.
@@ -66,7 +51,8 @@ async fn report(core: &Core, reporter: &HealthReporter, was_ready: Option<bool>)
                 ServingStatus::NotServing
             }
         };
-        for service in SERVICES {
+        // The empty name stands for the whole server.
+        for service in services::names().into_iter().chain([""]) {
             reporter.set_service_status(service, status).await;
         }
     }

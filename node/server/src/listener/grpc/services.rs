@@ -66,6 +66,12 @@ macro_rules! services {
 
 with_calls!(services);
 
+/// The services of the contract, by their full names.
+pub(super) fn names() -> BTreeSet<&'static str> {
+    let others = OTHER_PATHS.iter().filter_map(|path| path.split('/').nth(1));
+    BTreeSet::from_iter(others.chain([v1::log_service_server::SERVICE_NAME]))
+}
+
 /// Whether a path is a method of the table, or reflection.
 pub(super) fn has_rule(path: &str) -> bool {
     static PATHS: LazyLock<BTreeSet<String>> = LazyLock::new(|| {

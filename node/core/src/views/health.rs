@@ -137,11 +137,12 @@ async fn check_topics<C: Cluster>(cluster: &C) -> Result<(Vec<String>, usize), C
         .map(|(_, partition)| (partition.partition_id, partition.commit_offset))
         .collect();
     let problems = |partitions: Vec<(String, v1::PartitionDescription)>| -> Vec<String> {
-        let each = partitions.iter().flat_map(|(topic, partition)| {
+        let mut found = Vec::from_iter(partitions.iter().flat_map(|(topic, partition)| {
             let target = committed.get(&partition.partition_id).copied();
             partition_problems(topic, partition, target.unwrap_or(0))
-        });
-        each.collect()
+        }));
+        found.sort_by_key(|(urgency, _)| *urgency);
+        found.into_iter().map(|(_, problem)| problem).collect()
     };
     if problems(first).is_empty() {
         return Ok((Vec::new(), committed.len()));
@@ -150,11 +151,13 @@ async fn check_topics<C: Cluster>(cluster: &C) -> Result<(Vec<String>, usize), C
     Ok((problems(describe_all(cluster).await?), committed.len()))
 }
 
-/// Every partition with its topic's name, internal ones included.
+/// Every partition with its topic's name. The internal ones come last.
 pub async fn describe_all<C: Cluster>(
     cluster: &C,
 ) -> Result<Vec<(String, v1::PartitionDescription)>, C::Error> {
-    let mut described = stream::iter(cluster.topics().await?)
+    let mut topics = cluster.topics().await?;
+    topics.sort_by_cached_key(|name| (name.starts_with('@'), name.clone()));
+    let mut described = stream::iter(topics)
         .map(|topic: String| async move { (cluster.partitions(&topic).await, topic) })
         .buffered(TOPICS_AT_ONCE);
     let mut all = Vec::new();
@@ -168,16 +171,24 @@ pub async fn describe_all<C: Cluster>(
     Ok(all)
 }
 
+/// The order of the list. A node that is down adds a line for each of its replicas, and those must not hide the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Urgency {
+    Leaderless,
+    Replica,
+    Unreachable,
+}
+
 /// `target` is the commit offset that every replica should have reached.
 fn partition_problems(
     topic: &str,
     partition: &v1::PartitionDescription,
     target: u64,
-) -> Vec<String> {
+) -> Vec<(Urgency, String)> {
     let name = format!("partition {topic}/{}", partition.index);
     let mut problems = Vec::new();
     if partition.leader_node == 0 {
-        problems.push(format!("{name} has no leader"));
+        problems.push((Urgency::Leaderless, format!("{name} has no leader")));
     }
     for replica in &partition.replicas {
         let history = replica.history.as_ref().filter(|at| !at.problem.is_empty());
@@ -194,9 +205,14 @@ fn partition_problems(
         } else {
             continue;
         };
-        problems.push(format!(
-            "{name}, replica on node {}: {problem}",
-            replica.node_id
+        let urgency = match replica.reachable {
+            true => Urgency::Replica,
+            false => Urgency::Unreachable,
+        };
+        let node = replica.node_id;
+        problems.push((
+            urgency,
+            format!("{name}, replica on node {node}: {problem}"),
         ));
     }
     problems
@@ -223,10 +239,17 @@ mod tests {
         partition.leader_node = 0;
         partition.replicas[0].damaged.push(Default::default());
         let expected = [
-            "partition t/0 has no leader",
-            "partition t/0, replica on node 1: damaged",
-            "partition t/0, replica on node 2: lagging",
+            (Urgency::Leaderless, "partition t/0 has no leader"),
+            (
+                Urgency::Replica,
+                "partition t/0, replica on node 1: damaged",
+            ),
+            (
+                Urgency::Replica,
+                "partition t/0, replica on node 2: lagging",
+            ),
         ];
+        let expected = expected.map(|(urgency, text)| (urgency, text.to_owned()));
         assert_eq!(partition_problems("t", &partition, 6), expected);
     }
 }

@@ -41,6 +41,7 @@
 //! | take jobs from a work queue, and acknowledge each | [`Client::worker`], module [`queue`] |
 //! | look up offsets by time or epoch | [`Client::offsets`], [`Client::offsets_for_time`], [`Client::offset_for_epoch`] |
 //! | administer topics, groups and queues | [`Client::admin`], [`Client::groups`], [`Client::queues`] |
+//! | limit what teams store and create | [`Client::tenants`] |
 //! | copy topics from another cluster | [`Client::mirrors`] |
 //! | register and read schemas | [`Client::schemas`] |
 //! | send and read batches yourself | [`Client::send`], [`Client::poll`] |
@@ -81,6 +82,7 @@ mod retry;
 mod routes;
 mod schemas;
 mod security;
+mod tenants;
 mod tiering;
 #[doc(hidden)]
 pub mod tls;
@@ -120,6 +122,7 @@ pub use schemas::Schemas;
 #[doc(hidden)]
 pub use security::check_loopback;
 pub use security::{Credentials, Security, Tls};
+pub use tenants::Tenants;
 pub use tls::TlsError;
 pub use trace::{BadTraceparent, TRACEPARENT_HEADER, TRACESTATE_HEADER, TraceContext, TraceSource};
 pub use transactions::Transactions;

@@ -105,6 +105,12 @@ subreasons! {
     TopicProtected = "TOPIC_PROTECTED", FailedPrecondition, InvalidArgument;
     /// The call would lose, skip or reorder data, and the request does not accept that. The message says what, and names the flag. Nothing was changed.
     ConfirmationRequired = "CONFIRMATION_REQUIRED", FailedPrecondition, InvalidArgument;
+    /// No tenant has that prefix.
+    TenantNotFound = "TENANT_NOT_FOUND", NotFound, InvalidArgument;
+    /// The topic's tenant does not allow that many partitions, that few replicas or that setting. Nothing was changed.
+    TenantLimit = "TENANT_LIMIT", FailedPrecondition, InvalidArgument;
+    /// The topic's tenant has reached its `max_bytes`. Writes are refused until its topics shrink or the limit is raised.
+    TenantFull = "TENANT_FULL", ResourceExhausted, InvalidArgument;
     /// The topic is a mirror, and takes no writes or added partitions until it is promoted.
     TopicIsMirror = "TOPIC_IS_MIRROR", FailedPrecondition, InvalidArgument;
     /// No link of that name.

@@ -148,6 +148,8 @@ features! {
     PASSWORD_ROTATION = "password-rotation", 9, always, "an old password can stay valid for a while beside the new one";
     /// A state machine skips ids after a cut of its log, and a gap can abort the transactions that are open across it.
     FENCED_CUTS = "fenced-cuts", 9, always, "giving up damage reuses no id, and leaves no transaction without an outcome";
+    /// The controller holds tenants, and applies their limits to topics.
+    TENANTS = "tenants", 9, always, "the topics with a prefix can have limits and defaults";
 }
 
 /// The feature of that name.

@@ -269,6 +269,8 @@ pub enum Verdict {
     FeatureInactive,
     /// The command is about a state that is past.
     Stale,
+    /// The topic's tenant does not allow it.
+    TenantLimit,
 }
 
 const VERDICTS: &[(Verdict, u32)] = &[
@@ -282,6 +284,7 @@ const VERDICTS: &[(Verdict, u32)] = &[
     (Verdict::FeatureNotFound, 7),
     (Verdict::FeatureInactive, 8),
     (Verdict::Stale, 9),
+    (Verdict::TenantLimit, 10),
 ];
 
 /// What the proposer hears.

@@ -53,6 +53,7 @@ impl ControllerState {
         self.factor_origin(topic.topic_id) == FactorOrigin::Default
             && self.default_replication() == 1
             && !protection::is_protected(&topic.settings)
+            && self.tenant_min_replication(&topic.name) <= 1
     }
 
     fn factor_origin(&self, topic_id: u64) -> FactorOrigin {

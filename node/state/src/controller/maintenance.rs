@@ -182,6 +182,7 @@ impl Mutation for AddPartitions {
         if !state.has_ids_for(count, replication) {
             return Err(invalid("not enough partition and replica ids are left"));
         }
+        state.check_tenant_growth(&topic.name, count, replication)?;
         let added = state.place_partitions(&topic.partitions, count, replication);
         topic.partitions.extend(added);
         let reply = envelope::encode(&topic);

@@ -51,6 +51,7 @@ mod setting_values;
 pub mod settings;
 pub mod standby;
 mod state;
+pub mod tenants;
 pub mod tiering;
 mod transactions;
 pub mod users;

@@ -147,7 +147,7 @@ impl ControllerState {
         origin.min(self.target_nodes(partition).len())
     }
 
-    /// Refuses to take replicas from a partition whose topic is protected, or needs them for its `min.insync.replicas`.
+    /// Refuses to take replicas from a partition whose topic is protected, or needs them for its tenant or its `min.insync.replicas`.
     pub fn check_size(
         &self,
         topic: &TopicRecord,
@@ -160,6 +160,7 @@ impl ControllerState {
         }
         let what = format!("lowering its replication from {has} to {size}");
         protection::check(topic, &what).map_err(protection::failure)?;
+        self.check_tenant_replicas(&topic.name, size)?;
         min_insync::check("replication", &topic.settings, size).map_err(|refusal| {
             let problem = format!("in topic {:?}, {}", topic.name, refusal.problem);
             Failure::invalid(&refusal.field, problem)

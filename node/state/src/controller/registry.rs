@@ -86,6 +86,10 @@ pub(super) const MUTATIONS: &[Handler] = &[
     Handler::of::<super::cluster_settings::ReportSettings>(),
     Handler::of::<super::cluster_settings::ChangeSettings>(),
     Handler::of::<super::cluster_settings::RestoreSettings>(),
+    // 260 to 279: tenants.
+    Handler::of::<super::tenants::SetTenant>(),
+    Handler::of::<super::tenants::DeleteTenant>(),
+    Handler::of::<super::tenants::usage::RecordUsage>(),
 ];
 
 macro_rules! sections {
@@ -137,4 +141,5 @@ sections! {
     lost_ids: super::lost_ids::LostIds,
     rotations: super::rotation::Rotations,
     cluster_settings: super::cluster_settings::ClusterSettings,
+    tenants: super::tenants::Tenants,
 }

@@ -6,7 +6,7 @@
 pub mod topic;
 
 use super::{
-    ControllerState, CreateTopic, DEFAULT_REPLICATION, TRANSACTIONS_TOPIC, TopicRecord,
+    ControllerState, CreateTopic, DEFAULT_REPLICATION, TRANSACTIONS_TOPIC, TopicRecord, Verdict,
     default_replication::FactorOrigin, mutation::Mutation, settings,
 };
 use crate::{
@@ -229,6 +229,9 @@ impl ControllerState {
             settings,
             token: [0; 16],
         });
+        if answer.verdict == Verdict::TenantLimit {
+            return Err(Subreason::TenantLimit.failure(answer.reason));
+        }
         let (field, problem) = (answer.field, answer.reason);
         let refused = || invalid(format!("topic {name:?}: {field}: {problem}"));
         let topic = answer.topic.ok_or_else(refused)?;

@@ -80,7 +80,7 @@ fn refuse(field: impl Into<String>, problem: impl Into<String>) -> Refusal {
 }
 
 /// The row of a setting, from its name or Kafka's: `retention.ms`, `max.message.bytes`.
-fn known(field: &str, name: &str) -> Result<&'static Row, Refusal> {
+pub(super) fn known(field: &str, name: &str) -> Result<&'static Row, Refusal> {
     ROWS.iter().find(|row| row.is_named(name)).ok_or_else(|| {
         let known: Vec<_> = ROWS.iter().map(|row| row.name).collect();
         let problem = format!("unknown setting {name:?}; known: {}", known.join(", "));

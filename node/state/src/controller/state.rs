@@ -181,6 +181,12 @@ impl ControllerState {
         if let Err(refusal) = self.admit_tiered("settings", &settings) {
             return Answer::invalid(refusal);
         }
+        let allowed = self
+            .check_tenant_growth(&create.name, create.partitions, replication)
+            .and_then(|()| self.check_tenant_settings(&create.name, None, &settings));
+        if let Err(failure) = allowed {
+            return Answer::refused(Verdict::TenantLimit, failure.message);
+        }
         let origin = match create.replication {
             0 => FactorOrigin::Default,
             _ => FactorOrigin::Chosen,
@@ -248,6 +254,10 @@ impl ControllerState {
             );
         if let Err(refusal) = checked.and_then(|()| self.admit_tiered("set", &after)) {
             return Answer::invalid(refusal);
+        }
+        if let Err(failure) = self.check_tenant_settings(&topic.name, Some(&topic.settings), &after)
+        {
+            return Answer::refused(Verdict::TenantLimit, failure.message);
         }
         topic.settings = after;
         let name = topic.name.clone();

@@ -110,6 +110,9 @@ macro_rules! with_forwarded_calls {
                 { core.retention.kafka_counts(&r), rights none }
             Readers = 116, readers(envelope ReadersQuery => envelope ReadersReply)
                 { Box::pin(core.readers.serve(&r, context)).await?, rights none }
+            /// The sizes of a node's replicas, for the usage of tenants.
+            ReplicaSizes = 140, replica_sizes(envelope SizeQuery => envelope SizeReport)
+                { Box::pin(core.admin.size_report(&r)).await, rights none }
             ListSubjects = 120, list_subjects(proto v1::ListSubjectsRequest => proto v1::ListSubjectsResponse)
                 { Box::pin(core.schemas.list(r, context)).await?, rights request }
             GetSchema = 121, get_schema(proto v1::GetSchemaRequest => proto v1::GetSchemaResponse)

@@ -1,0 +1,231 @@
+//! Tenants: limits and defaults for the topics whose names begin with a prefix.
+//!
+//! The commands that create, grow or change a topic call the checks here when they are applied, so the limits hold for every
+//! protocol, for restores and links, and in dry runs. The limit in bytes is checked by the writers, against the sizes that
+//! [`usage`] records.
+//!
+//! Invariants:
+//! * No prefix begins with another, so a topic has at most one tenant.
+//! * Setting or deleting a tenant changes no topic. A topic that breaks a newer rule may stay as it is, or come closer to it.
+
+mod allowed;
+mod spec;
+pub mod usage;
+
+pub use spec::{TenantSpec, check_prefix};
+
+use super::{ControllerState, TopicRecord, mutation::Mutation, settings::Settings};
+use crate::{
+    failure::{Failure, Subreason},
+    support::suggest::suggest,
+    version::TENANTS,
+};
+use bytes::Bytes;
+use imprint_proto::{envelope, v1::TenantState};
+use std::{collections::BTreeMap, ops::Bound, sync::Arc};
+
+const MAX_TENANTS: usize = 1000;
+
+envelope! {
+    /// A section of the controller's state.
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub struct Tenants: version 0, compat 0 {
+        by_prefix: BTreeMap<String, TenantRecord>,
+    }
+}
+
+envelope! {
+    #[derive(Debug, Clone, PartialEq)]
+    pub struct TenantRecord: version 0, compat 0 {
+        spec: TenantSpec,
+        /// By partition id, the bytes that were last recorded. Empty without `max_bytes`.
+        sizes: BTreeMap<u64, u64>,
+        /// Their sum, which each write needs.
+        bytes: u64,
+    }
+}
+
+envelope! {
+    /// Creates a tenant, or replaces its definition. The proposer has checked the definition by itself.
+    #[derive(Debug, Clone, PartialEq)]
+    pub struct SetTenant: version 0, compat 0 {
+        spec: TenantSpec,
+        /// Measured just before, so that a new limit meets no old sizes.
+        sizes: BTreeMap<u64, u64>,
+    }
+}
+
+envelope! {
+    #[derive(Debug, Clone, PartialEq)]
+    pub struct DeleteTenant: version 0, compat 0 { prefix: String, }
+}
+
+impl Mutation for SetTenant {
+    const KIND: u32 = 260;
+    const FEATURE: &'static str = TENANTS;
+
+    fn apply(self, state: &mut ControllerState) -> Result<Bytes, Failure> {
+        let prefix = self.spec.prefix.clone();
+        let all = &mut Arc::make_mut(&mut state.sections.tenants).by_prefix;
+        let overlaps = |other: &&String| {
+            **other != prefix && (other.starts_with(&prefix) || prefix.starts_with(other.as_str()))
+        };
+        if let Some(other) = all.keys().find(overlaps) {
+            let problem = format!(
+                "{prefix:?} overlaps tenant {other:?}, and a topic can have only one tenant"
+            );
+            return Err(Failure::invalid("prefix", problem));
+        }
+        if all.len() >= MAX_TENANTS && !all.contains_key(&prefix) {
+            let problem = format!("the cluster has {MAX_TENANTS} tenants, which is the limit");
+            return Err(Failure::invalid("prefix", problem));
+        }
+        all.insert(prefix, TenantRecord::new(self.spec, self.sizes));
+        Ok(Bytes::new())
+    }
+}
+
+impl Mutation for DeleteTenant {
+    const KIND: u32 = 261;
+    const FEATURE: &'static str = TENANTS;
+
+    fn apply(self, state: &mut ControllerState) -> Result<Bytes, Failure> {
+        let tenants = Arc::make_mut(&mut state.sections.tenants);
+        tenants.by_prefix.remove(&self.prefix);
+        Ok(Bytes::new())
+    }
+}
+
+impl TenantRecord {
+    fn new(spec: TenantSpec, mut sizes: BTreeMap<u64, u64>) -> Self {
+        if spec.max_bytes.is_none() {
+            sizes.clear();
+        }
+        let bytes = sizes.values().copied().fold(0, u64::saturating_add);
+        Self { spec, sizes, bytes }
+    }
+
+    /// By the recorded sizes, which are those that writers go by.
+    pub fn state(&self) -> TenantState {
+        self.spec.state_at(self.bytes)
+    }
+}
+
+impl Tenants {
+    /// The tenant of a topic, which need not exist.
+    pub fn of(&self, topic: &str) -> Option<&TenantRecord> {
+        let up_to_topic = (Bound::Unbounded, Bound::Included(topic));
+        let (prefix, tenant) = self.by_prefix.range::<str, _>(up_to_topic).next_back()?;
+        topic.starts_with(prefix.as_str()).then_some(tenant)
+    }
+
+    /// The tenant with exactly this prefix.
+    pub fn find(&self, prefix: &str) -> Result<&TenantRecord, Failure> {
+        check_prefix(prefix)?;
+        self.by_prefix.get(prefix).ok_or_else(|| {
+            Subreason::TenantNotFound.failure(format!("there is no tenant {prefix:?}"))
+        })
+    }
+
+    /// The topic's tenant, if it takes no writes.
+    pub fn full(&self, topic: &str) -> Option<&TenantRecord> {
+        let tenant = self.of(topic)?;
+        (tenant.state() == TenantState::Full).then_some(tenant)
+    }
+
+    /// Refuses a write to a topic of a full tenant. The message has no figures, since a writer may not be allowed to see them.
+    pub fn check_space(&self, topic: &str) -> Result<(), Failure> {
+        let Some(tenant) = self.full(topic) else {
+            return Ok(());
+        };
+        let prefix = &tenant.spec.prefix;
+        Err(Subreason::TenantFull.failure(format!(
+            "topic {topic:?} takes no writes, since tenant {prefix:?} has reached its max_bytes: trim or delete its topics, or \
+             have the limit raised; `{}` shows their sizes",
+            suggest("tenant describe").arg(prefix)
+        )))
+    }
+
+    /// For health: a sentence for each tenant in this state.
+    pub fn sentences(&self, state: TenantState) -> Vec<String> {
+        let tenants = self.by_prefix.values().filter(|one| one.state() == state);
+        Vec::from_iter(tenants.filter_map(|one| one.spec.space_warning(one.bytes)))
+    }
+}
+
+impl ControllerState {
+    /// The topics whose names begin with `prefix`.
+    pub fn topics_under<'a>(
+        &'a self,
+        prefix: &'a str,
+    ) -> impl Iterator<Item = &'a Arc<TopicRecord>> {
+        let from_prefix = (Bound::Included(prefix), Bound::Unbounded);
+        let topics = self.topics.range::<str, _>(from_prefix);
+        topics
+            .map(|(_, topic)| topic)
+            .take_while(move |topic| topic.name.starts_with(prefix))
+    }
+
+    pub fn partitions_under(&self, prefix: &str) -> u64 {
+        let topics = self.topics_under(prefix);
+        topics.map(|topic| topic.partitions.len() as u64).sum()
+    }
+
+    /// The fewest replicas that a topic's tenant allows; 0 if any number will do.
+    pub fn tenant_min_replication(&self, topic: &str) -> u32 {
+        let tenant = self.sections.tenants.of(topic);
+        tenant.map_or(0, |tenant| tenant.spec.min_replication)
+    }
+
+    /// Refuses `added` new partitions, each with so many replicas, in a topic that may be new too.
+    pub(super) fn check_tenant_growth(
+        &self,
+        topic: &str,
+        added: u32,
+        replicas: usize,
+    ) -> Result<(), Failure> {
+        let Some(tenant) = self.sections.tenants.of(topic).filter(|_| added > 0) else {
+            return Ok(());
+        };
+        let prefix = &tenant.spec.prefix;
+        if let Some(most) = tenant.spec.max_partitions
+            && self.partitions_under(prefix) + u64::from(added) > u64::from(most)
+        {
+            return Err(Subreason::TenantLimit.failure(format!(
+                "{added} new partition(s) in topic {topic:?} would take tenant {prefix:?} beyond its max_partitions of {most}"
+            )));
+        }
+        self.check_tenant_replicas(topic, replicas)
+    }
+
+    /// Refuses so few replicas for a new partition, or for one that has more.
+    pub(super) fn check_tenant_replicas(
+        &self,
+        topic: &str,
+        replicas: usize,
+    ) -> Result<(), Failure> {
+        let tenant = self.sections.tenants.of(topic);
+        refuse(topic, tenant.and_then(|it| it.spec.lacking(replicas)))
+    }
+
+    /// Refuses the settings `after`. `before` is `None` for a new topic.
+    pub(super) fn check_tenant_settings(
+        &self,
+        topic: &str,
+        before: Option<&Settings>,
+        after: &Settings,
+    ) -> Result<(), Failure> {
+        let tenant = self.sections.tenants.of(topic);
+        let forbidden = tenant.map(|it| it.spec.forbidden(before, after));
+        refuse(topic, forbidden.into_iter().flatten().next())
+    }
+}
+
+fn refuse(topic: &str, broken_rule: Option<String>) -> Result<(), Failure> {
+    broken_rule.map_or(Ok(()), |rule| {
+        Err(Subreason::TenantLimit.failure(format!("topic {topic:?} would have {rule}")))
+    })
+}
+
+#[cfg(test)]
+mod tests;

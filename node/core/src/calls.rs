@@ -226,6 +226,13 @@ macro_rules! with_calls {
                     { backups().finish_topic_restore, needs to_restore_topic(&r.topic), audit whole(r), waits LONG }
             }
 
+            // ListTenants checks the rights on each prefix.
+            TenantService {
+                set_tenant(SetTenantRequest) -> SetTenantResponse { admin.set_tenant, needs OPERATOR, audit whole(r) }
+                list_tenants(ListTenantsRequest) -> ListTenantsResponse { admin.list_tenants, needs ANY_USER }
+                delete_tenant(DeleteTenantRequest) -> DeleteTenantResponse { admin.delete_tenant, needs OPERATOR, audit whole(r) }
+            }
+
             // A link can create any topic and set any group's offsets.
             MirrorService {
                 create_link(CreateLinkRequest) -> CreateLinkResponse

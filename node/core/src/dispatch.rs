@@ -24,6 +24,7 @@ use imprint_node_base::{
 };
 use imprint_node_state::{
     backend::Replica,
+    controller::tenants::usage::{SizeQuery, SizeReport},
     forward::{
         ForwardReply, Forwarded,
         calls::{Op, with_forwarded_calls},

@@ -14,6 +14,8 @@ pub(crate) mod objects;
 mod partitions;
 mod polled;
 mod sizes;
+mod tenant_usage;
+mod tenants;
 mod tiering;
 mod topics;
 mod trim;
@@ -24,9 +26,11 @@ pub(super) use topics::to_wire;
 
 use super::{Base, control::Control, local::LocalNode, routing::Router};
 use imprint_node_state::{compaction::Board, disk_space::RoomBoard, retention::RetentionState};
+use imprint_proto::v1::Figure;
 use imprint_raft::seams::{Clock, Entropy};
+use parking_lot::Mutex;
 use polled::Polled;
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// Serves administrative requests about topics.
 pub(crate) struct Admin {
@@ -42,6 +46,8 @@ pub(crate) struct Admin {
     hashings: hashing::Hashings,
     object_checks: objects::ObjectChecks,
     purged: objects::PurgedPartitions,
+    /// By prefix, what each tenant stored at the last measurement. Empty unless this node leads the controller.
+    pub(crate) tenant_bytes: Mutex<BTreeMap<String, Figure>>,
 }
 
 impl Admin {
@@ -63,6 +69,7 @@ impl Admin {
             hashings: Polled::new(hashing::MAX_HASHINGS, base.node.stopping()),
             object_checks: Polled::new(objects::MAX_OBJECT_CHECKS, base.node.stopping()),
             purged: Default::default(),
+            tenant_bytes: Mutex::default(),
         })
     }
 }

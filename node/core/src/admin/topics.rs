@@ -78,6 +78,7 @@ impl Admin {
         self.control.wait_all_registered(context).await?;
         // The topic keeps the defaults, so they must be current.
         Box::pin(self.router.catch_up_with_controller(context)).await?;
+        self.write_out_tenant_defaults(&request.name, &mut settings);
         self.write_out_defaults(&mut settings);
         self.need_bucket("settings", &settings, context).await?;
         self.need_features(&settings, &[], context).await?;
@@ -87,9 +88,9 @@ impl Admin {
         let mut token = [0; 16];
         self.entropy.fill(&mut token);
         Ok(CreateTopic {
+            replication: self.replication_for(&request.name, request.replication),
             name: request.name,
             partitions: request.partitions,
-            replication: self.replication_for(request.replication),
             settings,
             token,
         })
@@ -122,7 +123,17 @@ impl Admin {
         })
     }
 
-    fn write_out_defaults(&self, topic: &mut settings::Settings) {
+    fn write_out_tenant_defaults(&self, name: &str, topic: &mut settings::Settings) {
+        let state = self.node.controller();
+        let tenant = state.sections.tenants.of(name);
+        for (setting, value) in tenant.into_iter().flat_map(|it| &it.spec.defaults) {
+            topic
+                .entry(setting.clone())
+                .or_insert_with(|| value.clone());
+        }
+    }
+
+    pub(super) fn write_out_defaults(&self, topic: &mut settings::Settings) {
         let cluster = &self.node.settings;
         let policy = cluster.get(keys::TOPICS_DEFAULT_CLEANUP_POLICY);
         let defaults = [
@@ -151,8 +162,9 @@ impl Admin {
         settings::write_out_roll(topic, self.node.segment_bytes());
     }
 
-    fn replication_for(&self, requested: u32) -> u32 {
-        let least = self.node.settings.get(keys::TOPICS_MIN_REPLICATION);
+    fn replication_for(&self, name: &str, requested: u32) -> u32 {
+        let of_tenant = u64::from(self.node.controller().tenant_min_replication(name));
+        let least = of_tenant.max(self.node.settings.get(keys::TOPICS_MIN_REPLICATION));
         if requested == 0 && least > self.node.controller().default_replication().max(1) as u64 {
             return least as u32;
         }
@@ -185,7 +197,7 @@ impl Admin {
     }
 
     /// Fails unless every replica of the controller knows these settings.
-    async fn need_features(
+    pub(super) async fn need_features(
         &self,
         set: &settings::Settings,
         unset: &[String],
@@ -198,7 +210,7 @@ impl Admin {
     }
 
     /// Fails if the settings turn tiering on in a cluster without a bucket. A bucket is never unset.
-    async fn need_bucket(
+    pub(super) async fn need_bucket(
         &self,
         field: &str,
         set: &settings::Settings,
@@ -221,7 +233,11 @@ impl Admin {
         has_bucket(&self.node.controller())
     }
 
-    fn check_batch_bytes(&self, field: &str, settings: &settings::Settings) -> Result<(), Failure> {
+    pub(super) fn check_batch_bytes(
+        &self,
+        field: &str,
+        settings: &settings::Settings,
+    ) -> Result<(), Failure> {
         let node_bytes = self.node.batch_sizes().ceiling.bytes;
         settings::check_batch_bytes(field, settings, node_bytes).map_err(invalid)
     }

@@ -16,7 +16,7 @@ use super::{
 };
 use bytes::Bytes;
 use imprint_node_base::{
-    failure::{Failure, Reason},
+    failure::{Failure, Reason, Subreason},
     request::CallContext,
     version::{CLUSTER_SETTINGS, VersionBoard},
 };
@@ -254,6 +254,7 @@ pub(super) fn refusal(answer: Answer) -> Failure {
             let protected = answer.protection_failure();
             return protected.unwrap_or_else(|| Failure::invalid(&answer.field, answer.reason));
         }
+        Verdict::TenantLimit => return Subreason::TenantLimit.failure(answer.reason),
         Verdict::NotEnoughNodes => Reason::NotEnoughNodes,
         Verdict::Unknown => Reason::Unsupported,
         Verdict::Done => Reason::Internal,

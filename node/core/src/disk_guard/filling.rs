@@ -13,7 +13,7 @@ use imprint_node_state::{
     tiering::{wants_uploads, writable_prefix},
 };
 use imprint_raft::disk::SpaceLevel;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 /// By then a node has looked at its disk, and told the others.
@@ -53,12 +53,15 @@ impl DiskGuard {
         self.may_compress(topic) || self.is_uploaded(topic)
     }
 
-    /// Called by the leader before each append of a restore or a mirror. Fails if there is no room, and waiting would make none.
+    /// Called by the leader before each append of a restore or a mirror. Fails if the tenant is full, or if there is no room
+    /// and waiting would make none.
     pub(crate) async fn pace_filling(
         &self,
         topic: &TopicRecord,
         replica: &dyn Replica,
     ) -> Result<Allowance, Failure> {
+        let tenants = Arc::clone(&self.node.controller().sections.tenants);
+        tenants.check_space(&topic.name)?;
         let Some(history) = replica.history().filter(|_| self.shrinks(topic)) else {
             return self.check_room(replica).map(|()| Allowance::UpTo(u64::MAX));
         };

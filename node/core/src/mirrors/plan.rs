@@ -15,7 +15,9 @@ use imprint_mirror::{
     Target, convert,
 };
 use imprint_node_base::{request::CallContext, support::btree};
-use imprint_node_state::controller::mirrors::LinkRecord;
+use imprint_node_state::controller::{
+    Command, ControllerState, CreateTopic, Verdict, mirrors::LinkRecord,
+};
 use imprint_proto::v1;
 use std::collections::BTreeSet;
 use tokio::time::{sleep_until, timeout};
@@ -119,6 +121,7 @@ impl Mirrors {
         });
         let obstacles = topics.iter().filter_map(|topic| topic.obstacle.clone());
         let obstacles = obstacles
+            .chain(self.tenant_obstacles(link, survey))
             .chain(in_the_way)
             .chain(groups)
             .take(MAX_OBSTACLES)
@@ -179,6 +182,29 @@ impl Mirrors {
             unsampled_partitions: unsampled as u32,
             access_notes: Vec::new(),
         }
+    }
+
+    /// Why tenants would refuse the mirrors. They are created in a copy of the state, so that their partitions add up.
+    fn tenant_obstacles(&self, link: &LinkRecord, survey: &Survey) -> Vec<String> {
+        let (mut trial, mut obstacles) =
+            (ControllerState::clone(&self.node.controller()), Vec::new());
+        for (name, source) in &survey.topics {
+            if trial.sections.tenants.of(name).is_some()
+                && let Some(configs) = &source.configs
+            {
+                let answer = trial.apply(Command::CreateTopic(CreateTopic {
+                    name: name.clone(),
+                    partitions: source.logs.len() as u32,
+                    replication: link.spec.replication,
+                    settings: self.translate(configs).settings,
+                    token: [0; 16],
+                }));
+                if answer.verdict == Verdict::TenantLimit {
+                    obstacles.push(answer.reason);
+                }
+            }
+        }
+        obstacles
     }
 
     async fn plan_topic<'a>(

@@ -11,7 +11,11 @@ use imprint_node_base::{
     tls::{NodeTls, expired_certificate},
 };
 use imprint_node_state::controller::{ControllerState, redundancy};
-use imprint_proto::{envelope, ids::NodeId, v1};
+use imprint_proto::{
+    envelope,
+    ids::NodeId,
+    v1::{self, TenantState},
+};
 use imprint_raft::disk::SpaceLevel;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -118,6 +122,7 @@ impl Survey {
         problems.extend(self.reports.values().flat_map(|at| at.stalls.clone()));
         problems.extend(self.open_nodes_problem());
         problems.extend(self.open_peer_ports_problem());
+        problems.extend(self.state.sections.tenants.sentences(TenantState::Full));
         problems
     }
 
@@ -311,6 +316,7 @@ impl Operations {
                 .flat_map(|report| report.warnings.clone())
                 .chain(redundancy::warnings(state, visible))
                 .chain(survey.differences())
+                .chain(state.sections.tenants.sentences(TenantState::NearlyFull))
                 .collect(),
         })
     }

@@ -1,7 +1,7 @@
 //! The leader's append: from an admitted batch to its outcome. `unary`, `stream` and `pipeline` all end here.
 //!
 //! ```text
-//! AdmittedBatch ─▶ mirror ─▶ disk space ─▶ producer fencing ─▶ transaction ─▶ propose ─▶ Pending ─▶ outcome, metrics
+//! AdmittedBatch ─▶ mirror ─▶ tenant ─▶ disk space ─▶ producer fencing ─▶ transaction ─▶ propose ─▶ Pending ─▶ outcome, metrics
 //! ```
 //!
 //! The callers differ in where they wait for the [`Pending`] batch. Each keeps the batch's byte permit until then, even if its
@@ -19,7 +19,7 @@ use imprint_node_base::{
 };
 use imprint_node_state::{
     backend::{Outcome, ProducerRefusal, ProposalPipeline, ProposeError, Proposed, Replica},
-    controller::ControllerState,
+    controller::{ControllerState, mirrors::MirrorsRecord},
 };
 use imprint_proto::{
     batch::{AdmittedBatch, PRODUCER_HEADER_KEY},
@@ -78,7 +78,18 @@ impl Produce {
         context: &CallContext,
     ) -> Result<Pending, NotAppended> {
         let (replica, metrics) = (target.replica, self.node.metrics());
-        let batch = self.check_mirror(batch, target.found, context).await?;
+        let topic = &target.found.topic.name;
+        let (mirrors, is_tenant_full) = {
+            let state = self.node.controller.borrow();
+            let is_full = state.sections.tenants.full(topic).is_some();
+            (Arc::clone(&state.sections.mirrors), is_full)
+        };
+        let batch = self
+            .check_mirror(batch, &mirrors, target.found, context)
+            .await?;
+        if is_tenant_full {
+            Box::pin(self.check_full_tenant(&batch, topic, replica.as_ref(), context)).await?;
+        }
         self.disks.check_room(replica.as_ref())?;
         self.check_producer(&batch, replica.as_ref(), context)
             .await?;
@@ -113,10 +124,10 @@ impl Produce {
     async fn check_mirror(
         &self,
         batch: AdmittedBatch,
+        mirrors: &MirrorsRecord,
         found: &Found,
         context: &CallContext,
     ) -> Result<AdmittedBatch, Failure> {
-        let mirrors = Arc::clone(&self.node.controller.borrow().sections.mirrors);
         let Some(mirror) = mirrors.of(&found.topic) else {
             return Ok(batch);
         };

@@ -8,6 +8,7 @@
 
 mod admission;
 mod append;
+mod full_tenant;
 pub(super) mod pipeline;
 mod producers;
 mod records;

@@ -7,7 +7,7 @@
 //!   may have been refused, or be in flight to the old leader, and could then never be stored. Clients retry in order, so a batch
 //!   that comes again with no lower one in between is the producer's first outstanding one, and is accepted.
 
-use imprint_node_base::failure::{Failure, Reason};
+use imprint_node_base::failure::{Failure, Reason, Subreason};
 use imprint_proto::batch::{MAX_SEQUENCE, ProducerStamp, sequence_distance};
 use std::collections::{BTreeSet, HashMap};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -80,6 +80,7 @@ impl Retries {
         };
         match failure.reason {
             _ if follows_due => {}
+            _ if failure.subreason() == Some(Subreason::TenantFull) => _ = self.due.remove(&key),
             Reason::SequenceGap
             | Reason::SequenceReused
             | Reason::BatchTooLarge

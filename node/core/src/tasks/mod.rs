@@ -16,6 +16,7 @@ mod patrol;
 mod quarantine;
 pub mod reconciler;
 pub mod retention;
+mod tenants;
 pub mod tiering;
 pub mod version;
 
@@ -48,6 +49,7 @@ pub fn of_node(monitor: Monitor, groups: &Arc<Groups>) -> Vec<BoxFuture<'static,
         ),
         Box::pin(compression::run(Arc::clone(&core))),
         once_served(&core, Arc::clone(&core.mirrors).run()),
+        once_served(&core, tenants::run(Arc::clone(&core))),
         Box::pin(Arc::clone(&core.logins).keep_users_fresh()),
     ]
 }

@@ -6,6 +6,7 @@ mod polls;
 mod producers;
 mod retention;
 mod streams;
+mod tenants;
 mod topics;
 mod trims;
 

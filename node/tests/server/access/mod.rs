@@ -20,6 +20,7 @@ mod samples;
 mod schemas;
 mod share_fetch;
 mod sso;
+mod tenants;
 mod topic_ids;
 mod transactions;
 mod users;

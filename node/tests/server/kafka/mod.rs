@@ -24,6 +24,7 @@ mod safeguards;
 pub mod share_fetch;
 mod sizes;
 mod slow_readers;
+mod tenants;
 mod time_index;
 pub mod topic_ids;
 mod transactions;

@@ -7,6 +7,7 @@ mod mirrors;
 mod process;
 mod queues;
 mod replication;
+mod tenants;
 mod tiering;
 mod transactions;
 
@@ -263,6 +264,7 @@ impl Collector for NodeCollector {
         lag::encode(&mut encoder, &core)?;
         mirrors::encode(&mut encoder, &core)?;
         queues::encode(&mut encoder, &core)?;
+        tenants::encode(&mut encoder, &core)?;
         transactions::encode(&mut encoder, &core)?;
         self.partitions(&mut encoder, &core)
     }

@@ -11,7 +11,7 @@ use tonic_health::{ServingStatus, server::HealthReporter};
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 const LOOK_EVERY_UNREADY: Duration = Duration::from_millis(10);
 
-const SERVICES: [&str; 12] = [
+const SERVICES: [&str; 13] = [
     "",
     log_service_server::SERVICE_NAME,
     admin_service_server::SERVICE_NAME,
@@ -24,6 +24,7 @@ const SERVICES: [&str; 12] = [
     imprint_proto::v1::operations_service_server::SERVICE_NAME,
     imprint_proto::v1::mirror_service_server::SERVICE_NAME,
     imprint_proto::v1::schema_service_server::SERVICE_NAME,
+    imprint_proto::v1::tenant_service_server::SERVICE_NAME,
 ];
 
 /// Keeps the reporter up to date until the node stops; then reports NOT_SERVING and cancels `stopped`.

@@ -163,6 +163,8 @@ pub(super) fn error(failure: &Failure) -> Kafka {
             | Subreason::TransactionLimit
             | Subreason::TopicIsMirror
             | Subreason::TopicProtected
+            | Subreason::TenantLimit
+            | Subreason::TenantFull
             | Subreason::ConfirmationRequired,
         ) => Kafka::PolicyViolation,
         S(Subreason::Unauthenticated) => Kafka::ClusterAuthorizationFailed,
@@ -197,6 +199,7 @@ mod tests {
                 Subreason::TransactionsDisabled | Subreason::TransactionLimit => 44,
                 Subreason::TopicIsMirror | Subreason::TopicProtected => 44,
                 Subreason::ConfirmationRequired => 44,
+                Subreason::TenantLimit | Subreason::TenantFull => 44,
                 Subreason::Unauthenticated | Subreason::PermissionDenied => 31,
                 Subreason::BucketUnavailable => 56,
                 Subreason::NotHeld => 121,

@@ -116,6 +116,9 @@ pub enum Command {
     /// Grant, revoke and list rights
     #[command(subcommand)]
     Acl(super::acl::AclCommand),
+    /// Limit the size, partitions and settings of the topics with a prefix
+    #[command(subcommand)]
+    Tenant(super::tenant::TenantCommand),
     /// Copy topics from Kafka or another Imprint with the same offsets, and switch over to them
     #[command(subcommand)]
     Mirror(super::mirror::MirrorCommand),

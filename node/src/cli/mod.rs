@@ -56,6 +56,7 @@ mod roster;
 mod schema;
 mod support_bundle;
 mod template;
+mod tenant;
 mod time;
 mod tls;
 mod topic;
@@ -174,6 +175,7 @@ async fn quick(context: &Context, command: Command) -> Result<(), CliError> {
         Command::Leader(command) => leader::run(context, command).await,
         Command::User(command) => user::run(context, command).await,
         Command::Acl(command) => acl::run(context, command).await,
+        Command::Tenant(command) => tenant::run(context, command).await,
         Command::Mirror(command) => Box::pin(mirror::run(context, command)).await,
         Command::Schema(command) => Box::pin(schema::run(context, command)).await,
         Command::Backup(args) => Box::pin(backup::run(context, args)).await,

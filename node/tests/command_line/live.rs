@@ -17,6 +17,7 @@ mod safeguards;
 mod signals;
 mod suggestions;
 mod support_bundle;
+mod tenants;
 
 use super::*;
 use imprint_node_base::config::{NodeConfig, Settings};

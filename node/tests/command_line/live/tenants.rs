@@ -1,0 +1,73 @@
+//! `imprint tenant`.
+
+use super::*;
+use imprint_corpus::eventually;
+
+#[test]
+fn set_changes_only_what_it_names_and_the_rules_hold_until_the_tenant_is_deleted() {
+    let live = Live::start(1);
+    live.ok("tenant set a. --max-bytes 1GiB --max-partitions 2 --default retention.ms=24h");
+    live.ok("tenant set a. --max-partitions 9 --dry-run");
+    live.ok("tenant set a. --max-bytes none --default retention_ms=2d --allow retention.ms=1h..1w");
+    let topic = live.json("topic create a.t");
+    assert_eq!(topic["settings"]["retention_ms"], "172800000");
+    let tenant = live.json("tenant describe a.");
+    for (field, expected) in [
+        ("max_bytes", Value::Null),
+        ("max_partitions", json!(2)),
+        ("default_settings", json!({ "retention_ms": "2d" })),
+        ("allowed_settings", json!({ "retention_ms": "1h..7d" })),
+        ("partitions", json!(1)),
+    ] {
+        assert_eq!(tenant[field], expected, "{field}");
+    }
+    assert_eq!(tenant["topic_usage"][0]["name"], "a.t");
+    for (line, status, says) in [
+        ("topic create a.u -p 2", 1, "max_partitions of 2"),
+        ("topic alter a.t --set retention.ms=8d", 1, "TENANT_LIMIT"),
+        ("tenant set a.b", 2, "overlaps tenant \"a.\""),
+        ("tenant set a. --allow color=red", 2, "unknown setting"),
+        (
+            "tenant set a. --allow retention.ms=..1d",
+            2,
+            "2d is not among",
+        ),
+        (
+            "tenant set a. --unset-default retention.ms",
+            0,
+            "is refused",
+        ),
+        ("tenant delete b.", 3, "TENANT_NOT_FOUND"),
+    ] {
+        assert_reports(&live.run(line, ""), status, says);
+    }
+    live.ok("tenant delete a.");
+    assert_eq!(live.json("tenant list")["tenants"], json!([]));
+    live.ok("topic create a.u -p 2");
+}
+
+#[test]
+fn health_warns_of_a_nearly_full_tenant_and_fails_for_a_full_one() {
+    let live = Live::start(1);
+    live.ok("topic create a.t");
+    live.pipe("produce a.t", "kept\n");
+    live.ok("tenant set a.");
+    let bytes = live.json("tenant describe a.")["bytes"]["value"].as_u64();
+    let bytes = bytes.expect("a size");
+    live.ok(&format!("tenant set a. --max-bytes {}", bytes + 1));
+    let warnings = live.json("cluster health")["warnings"].to_string();
+    assert!(warnings.contains("at least 80%"), "{warnings}");
+
+    live.pipe("produce a.t", "the last\n");
+    eventually!(
+        blocking,
+        "the tenant is full",
+        live.json("tenant list")["tenants"][0]["state"] == "full"
+    );
+    assert_reports(&live.run("produce a.t", "more\n"), 4, "TENANT_FULL");
+    let health = live.run("cluster health", "");
+    let report = String::from_utf8_lossy(&health.stdout);
+    assert_eq!(status(&health), 4, "{report}");
+    assert!(report.contains("tenant \"a.\" is full"), "{report}");
+    assert_eq!(live.ok("consume a.t -e"), "kept\nthe last\n");
+}

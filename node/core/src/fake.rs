@@ -24,7 +24,7 @@ use imprint_node_state::{
     forward::Forwarded,
 };
 use imprint_proto::ids::{GroupId, NodeId};
-use imprint_raft::consensus::Machine;
+use imprint_raft::consensus::{Machine, history::ErasureProof};
 use imprint_raft::datadir::version_mark::Mark;
 use imprint_raft::seams::{SystemClock, SystemEntropy};
 use parking_lot::Mutex;
@@ -94,6 +94,14 @@ impl Replicas for FakeNode {
         machine: Box<dyn Machine>,
     ) -> Result<(), ReplicaError> {
         self.open(replica, machine).await
+    }
+
+    async fn confirm_erasure(
+        &self,
+        _ends: &BTreeMap<u64, u64>,
+        _replicas: &BTreeMap<u64, u64>,
+    ) -> std::io::Result<ErasureProof> {
+        Err(std::io::Error::other("a fake node has no files"))
     }
 
     fn set_first_offset(&self, _group: GroupId, _offset: u64) {}

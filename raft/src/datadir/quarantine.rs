@@ -149,6 +149,15 @@ impl<'a> Quarantine<'a> {
         names.map(describe).collect()
     }
 
+    /// The number of entries that may hold batches of a Raft group for which `is_wanted`.
+    pub fn count_of(&self, is_wanted: impl Fn(u64) -> bool) -> io::Result<usize> {
+        let may_hold = |name: &&String| match group_of(name) {
+            Some(group) => is_wanted(group),
+            None => name.contains(".wal") || name.contains("-unknown-groups"),
+        };
+        Ok(self.names()?.iter().filter(may_hold).count())
+    }
+
     /// Removes the entries that have one of these names, durably.
     pub fn remove(&self, names: &[String]) -> io::Result<()> {
         for name in self.names()?.iter().filter(|name| names.contains(name)) {
@@ -363,6 +372,18 @@ mod tests {
         at(&disk, 4000).remove(&names).unwrap();
         assert_eq!(at(&disk, 4000).kept().unwrap(), kept[1..]);
         assert!(disk.exists(&data().join("identity")).unwrap());
+    }
+
+    #[test]
+    fn a_raft_groups_batches_may_be_in_its_own_entries_and_in_a_write_ahead_log() {
+        let disk = SimDisk::new();
+        let count = || at(&disk, 0).count_of(|group| group == 7).unwrap();
+        assert_eq!(count(), 0);
+        let of = |group: u64| format!("group-{group:020}-damaged-a.seg-at-0");
+        for name in [of(7), of(8), "state-a.wal".into(), "state-a.log".into()] {
+            file(&disk, &at(&disk, 0).place(&name).unwrap());
+        }
+        assert_eq!(count(), 2);
     }
 
     #[test]

@@ -18,7 +18,7 @@ use imprint_proto::{
     ids::{GroupId, NodeId, ReplicaId},
     v1::AbortedTransaction,
 };
-use imprint_raft::consensus::Machine;
+use imprint_raft::consensus::{Machine, history::ErasureProof};
 pub use imprint_raft::consensus::{Proposed, ReplicationProgress};
 pub use imprint_raft::journal::ProducerRefusal;
 use imprint_raft::journal::{StampedRead, TransactionRefusal};
@@ -360,6 +360,12 @@ pub trait Replicas: Send + Sync {
     /// Closes a replica, if it is open, and removes what it stored.
     /// With `keep`, its files go to quarantine.
     async fn remove(&self, group: GroupId, keep: bool) -> Result<(), ReplicaError>;
+    /// See [`imprint_raft::consensus::history::confirm_erasure`].
+    async fn confirm_erasure(
+        &self,
+        ends: &BTreeMap<u64, u64>,
+        replicas: &BTreeMap<u64, u64>,
+    ) -> std::io::Result<ErasureProof>;
 }
 
 /// Why a call to another node has no answer.

@@ -14,6 +14,8 @@ pub struct Backlog {
     pub cleanable: Range<u64>,
     /// The files that hold those offsets.
     pub rows: Vec<Row>,
+    /// The first offset in those files that no pass has reached, even if it is trimmed.
+    first_uncompacted: Option<u64>,
     /// The dirty ratio or the maximum lag is reached.
     is_ripe: bool,
     /// The clean offsets that may hold expired tombstones.
@@ -55,6 +57,7 @@ impl Backlog {
         let expired = tombstone.zip(old.last()).map(|(from, (to, _))| from..*to);
         Self {
             cleanable: from..rows.last().map_or(from, |row| row.to),
+            first_uncompacted: manifest.first_uncompacted().filter(|_| !rows.is_empty()),
             rows,
             is_ripe: is_dirty || is_late,
             expired: expired.filter(|offsets| !offsets.is_empty() && !manifest.rows.is_empty()),
@@ -63,7 +66,8 @@ impl Backlog {
 
     /// The pass that is due, if an operator wants the offsets below `requested` compacted.
     pub fn due_pass(&self, requested: u64) -> Option<DuePass> {
-        match self.is_ripe || self.cleanable.start < self.cleanable.end.min(requested) {
+        let is_requested = self.first_uncompacted.is_some_and(|at| at < requested);
+        match self.is_ripe || is_requested {
             true => Some(DuePass::Whole),
             false => self.expired.clone().map(DuePass::Tombstones),
         }
@@ -128,6 +132,28 @@ mod tests {
                 "{clean_end} {setting:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_request_covers_the_trimmed_part_of_a_file() {
+        let due = |clean_end, requested| {
+            let row = Row {
+                from: 10,
+                to: 20,
+                ..Row::default()
+            };
+            let manifest = Manifest {
+                log_start: 15,
+                rows: vec![row],
+                cleaned: vec![(clean_end, 0)],
+                ..Manifest::default()
+            };
+            let topic = TopicSettings::of(&Default::default());
+            Backlog::of(&manifest.into(), &topic, Now::at(SECOND)).due_pass(requested)
+        };
+        assert_eq!(due(5, 12), Some(DuePass::Whole));
+        assert_eq!(due(5, 10), None);
+        assert_eq!(due(12, 12), None);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //!
 //! Only the copier gives or removes a final name, except for the eviction and repair of uploaded history files.
 
+mod erased;
 mod tidy;
 mod totals;
 
@@ -342,8 +343,11 @@ impl Directory {
     }
 
     fn sync_names(&self) -> io::Result<()> {
-        let dir = self.journal.history_dir();
-        let synced = self.change_names(|disk| Ok(disk.sync_dir(&dir)))?;
+        self.sync_dir(&self.journal.history_dir())
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        let synced = self.change_names(|disk| Ok(disk.sync_dir(dir)))?;
         synced.inspect_err(|error| {
             if error.kind() != io::ErrorKind::NotFound {
                 let what = format!("{}: {error}", dir.display());

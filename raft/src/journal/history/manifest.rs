@@ -213,6 +213,12 @@ impl Manifest {
         self.cleaned.last().map_or(0, |(offset, _)| *offset)
     }
 
+    /// The first offset in the files that no pass has reached; `None` without files. It is below the log start if a trim has cut
+    /// into such a file.
+    pub fn first_uncompacted(&self) -> Option<u64> {
+        Some(self.rows.first()?.from.max(self.clean_end()))
+    }
+
     /// When the clean end first passed `offset`, or a later time; `None` if it has not.
     pub fn cleaned_at(&self, offset: u64) -> Option<u64> {
         let before = self.cleaned.partition_point(|(end, _)| *end <= offset);

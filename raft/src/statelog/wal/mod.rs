@@ -210,30 +210,39 @@ impl Wal {
 
     fn erase_pending(&self) {
         let groups = std::mem::take(&mut *self.to_erase.lock());
-        // A failure is reported to `Io::fatal`, and the next start empties the files.
-        if groups
-            .iter()
-            .all(|group| self.checkpoint_group(*group).is_ok())
+        // Any other failure is reported to `Io::fatal`, and the next start empties the files.
+        if let Err(error) = self.erase_now(&groups)
+            && is_no_space(&error)
         {
-            self.files
-                .iter()
-                .for_each(|file| self.zero(file.lock(), &groups));
+            // Only on a copy-on-write file system. The next erasure tries again.
+            tracing::warn!(%error, "no disk space to zero the write-ahead log");
+            self.to_erase.lock().extend(groups);
         }
     }
 
-    fn zero(&self, mut file: MutexGuard<'_, WalFile>, groups: &BTreeSet<u64>) {
-        if file.has_failed || groups.is_empty() {
-            return;
+    /// As [`Wal::erase_group`], and returns when the zeros are durable. Blocks.
+    pub fn erase_now(&self, groups: &BTreeSet<u64>) -> io::Result<()> {
+        for group in groups {
+            self.checkpoint_group(*group)?;
         }
-        match file.zero_old_writes(groups) {
-            Ok(()) => {}
-            // Only on a copy-on-write file system. The next erasure tries again.
-            Err(error) if is_no_space(&error) => {
-                tracing::warn!(%error, "no disk space to zero the write-ahead log");
-                self.to_erase.lock().extend(groups);
-            }
-            Err(error) => self.fail(file, &error),
+        let zero = |file: &Mutex<WalFile>| self.zero(file.lock(), groups);
+        self.files.iter().try_for_each(zero)
+    }
+
+    fn zero(&self, mut file: MutexGuard<'_, WalFile>, groups: &BTreeSet<u64>) -> io::Result<()> {
+        if groups.is_empty() {
+            return Ok(());
         }
+        if file.has_failed {
+            return Err(io::Error::other("the disk has failed"));
+        }
+        let zeroed = file.zero_old_writes(groups);
+        if let Err(error) = &zeroed
+            && !is_no_space(error)
+        {
+            self.fail(file, error);
+        }
+        zeroed
     }
 
     fn settings(&self) -> &WalSettings {

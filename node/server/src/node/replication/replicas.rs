@@ -6,7 +6,10 @@ use async_trait::async_trait;
 use imprint_proto::ids::{GroupId, NodeId};
 use imprint_raft::{
     causes::with_causes,
-    consensus::{GroupSpec, Groups, Machine, OpenGroupError},
+    consensus::{
+        GroupSpec, Groups, Machine, OpenGroupError,
+        history::{ErasureProof, confirm_erasure},
+    },
     disk::Io,
     rpc::PeerTable,
     statelog::StateLog,
@@ -108,6 +111,14 @@ impl Replicas for RaftReplicas {
     async fn remove(&self, group: GroupId, keep: bool) -> Result<(), ReplicaError> {
         let dropped = self.groups.remove_group(group.0, keep).await;
         dropped.map_err(|error| ReplicaError(with_causes(&error)))
+    }
+
+    async fn confirm_erasure(
+        &self,
+        ends: &BTreeMap<u64, u64>,
+        replicas: &BTreeMap<u64, u64>,
+    ) -> std::io::Result<ErasureProof> {
+        confirm_erasure(&self.groups, ends, replicas).await
     }
 }
 

@@ -207,7 +207,7 @@ The producer is idempotent: a batch whose acknowledgement was lost is retried an
 yet, choose `--at-least-once` or `--at-most-once`.
 
   echo 'user-7:signed in' | imprint produce events -K :
-  echo 'user-7:' | imprint produce events -K : --tombstones
+  echo 'user-7:' | imprint produce accounts -K : --tombstones
   echo '{\"id\": 7}' | imprint produce orders --value-subject orders-value
   imprint consume a -e -o json | imprint produce b --input json")]
 pub struct ProduceArgs {
@@ -222,7 +222,7 @@ pub struct ProduceArgs {
     /// Split each line into key and payload at the first occurrence of this text; an empty key means no key
     #[arg(long, short = 'K', value_name = "TEXT", value_parser = units::Delimiter::parse)]
     pub key_delimiter: Option<units::Delimiter>,
-    /// Send each empty payload as a tombstone, which deletes its key in a compacted topic
+    /// Send each empty payload as a tombstone, which deletes its key; the topic must be compacted
     #[arg(long, short = 'Z')]
     pub tombstones: bool,
     /// How keys map to partitions [default: the topic's partitioner]

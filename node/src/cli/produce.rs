@@ -15,7 +15,7 @@ use imprint_client::{
     Guarantee, NewMessage, Outcome, Partitioner, ProduceError, Producer, ProducerOptions,
     TransactionOptions, UserHeader,
 };
-use imprint_node_base::support::{text_file, units::format_size};
+use imprint_node_base::support::{suggest::suggest, text_file, units::format_size};
 use imprint_node_state::{
     controller::settings::{Settings, TopicSettings},
     schema_codecs::Part,
@@ -58,6 +58,9 @@ pub async fn run(context: &Context, mut args: ProduceArgs) -> Result<(), CliErro
         decoder: Decoder::new(&args)?,
         encoder: Encoder::new(&context.client, &args).await?,
     };
+    if args.tombstones {
+        check_compacted(context, &args.topic).await?;
+    }
     if let Some(id) = &args.transactional_id {
         return Box::pin(transact(context, &args, id, conversion)).await;
     }
@@ -135,6 +138,32 @@ fn partitioner(args: &ProduceArgs) -> Partitioner {
     }
 }
 
+/// `None` for a user who may not see the topic's settings.
+async fn is_compacted(context: &Context, topic: &str) -> Result<Option<bool>, CliError> {
+    let settings = Settings::from_iter(context.admin().get_topic(topic).await?.settings);
+    // Such a user gets only this one.
+    let is_known = settings.keys().any(|name| name != "max_batch_bytes");
+    Ok(is_known.then(|| TopicSettings::of(&settings).is_compacted()))
+}
+
+/// Refuses tombstones that would delete nothing.
+async fn check_compacted(context: &Context, topic: &str) -> Result<(), CliError> {
+    match is_compacted(context, topic).await? {
+        Some(true) => {}
+        Some(false) => {
+            let trim = suggest("topic trim").arg(topic).flag("--before", "OFFSET");
+            return Err(CliError::Unusable(format!(
+                "topic {topic} is not compacted, so a tombstone deletes nothing. `{trim}` and retention delete whole ranges of \
+                 messages; to send a null value anyway, use --input json with a null payload"
+            )));
+        }
+        None => say(&format!(
+            "warning: a tombstone deletes nothing unless topic {topic} is compacted, and you may not see its settings"
+        )),
+    }
+    Ok(())
+}
+
 /// Refuses to write values or tombstones that would miss the stored ones, because other producers ignore the topic's partitioner.
 /// Where nothing is superseded, it warns.
 async fn check_recent_keys(
@@ -166,16 +195,10 @@ async fn check_recent_keys(
     // Keys also fit no hash after partitions were added, which was accepted then.
     let (remedy, supersedes) = match Partitioner::named(&recent) {
         None => ("--partition".to_owned(), args.tombstones),
-        Some(_) => {
-            let settings = Settings::from_iter(admin.get_topic(topic).await?.settings);
-            // A user who may not see the settings gets only this one.
-            let is_unknown = settings.keys().all(|name| name == "max_batch_bytes");
-            let is_compacted = is_unknown || TopicSettings::of(&settings).is_compacted();
-            (
-                format!("--partitioner {recent}"),
-                args.tombstones || is_compacted,
-            )
-        }
+        Some(_) => (
+            format!("--partitioner {recent}"),
+            is_compacted(context, topic).await? != Some(false),
+        ),
     };
     let problem = format!(
         "recent keys of {topic} were not placed by its partitioner, so a key may land in another partition than before, where it \

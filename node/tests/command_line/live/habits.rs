@@ -30,7 +30,7 @@ fn produce_refuses_to_miss_the_values_of_producers_that_ignore_the_partitioner()
     }
     for (rest, exit_status) in [
         ("log", 0),
-        ("log -Z", 1),
+        ("table -Z", 1),
         ("table", 1),
         ("table --transactional-id x", 1),
         ("older", 1),

@@ -73,7 +73,8 @@ fn producer_times_are_kept_on_request() {
 #[test]
 fn tombstones_differ_from_empty_payloads_and_survive_a_copy() {
     let live = Live::start(1);
-    live.ok("topic create a b");
+    live.ok("topic create a --set cleanup.policy=compact");
+    live.ok("topic create b");
     live.pipe("produce a -K :", "empty:\n");
     live.pipe("produce a -K : -Z -H why=gone", "deleted:\nkept:value\n");
     live.pipe(

@@ -364,7 +364,7 @@ fn health_names_a_key_that_an_unwritable_dead_letter_blocks() {
 #[test]
 fn a_command_learns_that_it_cannot_copy_a_message() {
     let live = Live::start(1);
-    live.ok("topic create t");
+    live.ok("topic create t --set cleanup.policy=compact");
     live.shell(r"printf 'plain:1\ngone:\n\377:2\n' | imprint produce t -K : -Z");
     let said = live.shell(r#"imprint consume t -g g -e --exec 'echo "[$IMPRINT_PARTIAL]"'"#);
     assert_eq!(said, "[]\n[1]\n[1]\n");

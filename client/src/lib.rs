@@ -63,6 +63,7 @@ mod coalesce;
 mod consumer;
 mod details;
 mod dial;
+mod erasure;
 mod error;
 pub mod group;
 mod handshake;

@@ -189,6 +189,11 @@ macro_rules! with_calls {
                       audit whole(r).into_iter().filter(|_| r.id == 0), waits LONG }
                 verify_objects(VerifyObjectsRequest) -> VerifyObjectsResponse
                     { admin.verify_objects, needs [(Alter, Topic(&r.topic))], audit whole(r), waits LONG }
+                // The key must reach no log.
+                erase_key(EraseKeyRequest) -> EraseKeyResponse
+                    { admin.erase_key, needs [(Delete, Topic(&r.topic)), (Write, Topic(&r.topic))],
+                      audit [format!("EraseKey {{ topic: {:?} }}", r.topic)], waits LONG }
+                list_erasures(ListErasuresRequest) -> ListErasuresResponse { admin.list_erasures, needs [(Describe, Topic(&r.topic))] }
             }
 
             MemberService {

@@ -4,6 +4,7 @@
 use super::{
     Core,
     admin::{
+        erasure::{ErasureQuery, ErasureReply, KeySearch, KeySearched},
         hashing::{HashProgress, HashQuery},
         objects::{PurgePartition, VerifyCopy},
     },

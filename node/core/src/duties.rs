@@ -1,6 +1,7 @@
 //! The current failures of this node's background duties, for requests, health and metrics. They are in memory.
 
 mod deletion_log;
+pub(crate) mod erasures;
 mod quarantine;
 mod unconfirmed;
 
@@ -66,6 +67,7 @@ pub(crate) struct Board {
     pub unconfirmed: unconfirmed::Unconfirmed,
     pub deleted: deletion_log::DeletionLog,
     pub quarantine: quarantine::KeptEntries,
+    pub erasures: erasures::Waits,
 }
 
 impl Board {

@@ -231,6 +231,7 @@ impl Health {
         problems.extend(self.tiering_problem());
         problems.extend(self.compaction_problem());
         problems.extend(self.compression_problem());
+        problems.extend(self.node.duties.erasures.problems());
         problems.extend(self.mirror_problems());
         let renewals = state.volumes.renewals().keys();
         let awaited = renewals.filter(|node| state.volumes.is_awaited(**node));

@@ -81,6 +81,7 @@ mod verifier;
 pub mod views;
 
 pub use admin::{
+    erasure::{ErasureQuery, ErasureReply, KeySearch, KeySearched},
     hashing::{HashProgress, HashQuery},
     objects::{PurgePartition, VerifyCopy},
 };
@@ -181,6 +182,7 @@ impl Core {
             coordinator: &coordinator,
             queues: &queues,
         };
+        let admin = Admin::new(&base, &retention, &compaction, &produce);
         Arc::new(Self {
             mirrors: mirrors::Mirrors::new(&base, &services),
             schemas,
@@ -192,7 +194,7 @@ impl Core {
             logins: users::Logins::new(&base),
             readers: readers::Readers::new(&base),
             fetch,
-            admin: Admin::new(&base, &retention, &compaction),
+            admin,
             coordinator,
             operations: operations::Operations::new(&base, &health),
             health,

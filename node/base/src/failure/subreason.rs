@@ -75,6 +75,8 @@ subreasons! {
     NotHeld = "MESSAGE_NOT_HELD", FailedPrecondition, InvalidArgument;
     /// The delivery state of share groups has reached `queues.max_state_bytes`.
     QueueLimit = "QUEUE_LIMIT", ResourceExhausted, GroupLimit;
+    /// Too many erasures are running. `imprint topic erasures` shows what they wait for.
+    ErasureLimit = "ERASURE_LIMIT", ResourceExhausted, GroupLimit;
     /// The node requires authentication, and the credentials are missing, wrong, revoked or expired.
     Unauthenticated = "UNAUTHENTICATED", Unauthenticated, InvalidArgument;
     /// Too many logins from the client's address have failed, so this password was not checked.

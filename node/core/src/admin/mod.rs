@@ -1,4 +1,4 @@
-//! Administration of topics: create, change, delete, describe, trim, compact and verify.
+//! Administration of topics: create, change, delete, describe, trim, compact, erase and verify.
 
 mod compact;
 mod compression;
@@ -6,6 +6,7 @@ mod create;
 mod deletions;
 mod describe;
 mod dry_run;
+pub(crate) mod erasure;
 mod give_up;
 pub(crate) mod hashing;
 mod history;
@@ -22,7 +23,7 @@ mod verify;
 
 pub(super) use topics::to_wire;
 
-use super::{Base, control::Control, local::LocalNode, routing::Router};
+use super::{Base, control::Control, local::LocalNode, produce::Produce, routing::Router};
 use imprint_node_state::{compaction::Board, disk_space::RoomBoard, retention::RetentionState};
 use imprint_raft::seams::{Clock, Entropy};
 use polled::Polled;
@@ -33,6 +34,7 @@ pub(crate) struct Admin {
     node: Arc<LocalNode>,
     router: Arc<Router>,
     control: Arc<Control>,
+    produce: Arc<Produce>,
     retention: Arc<RetentionState>,
     compaction: Arc<Board>,
     room: Arc<RoomBoard>,
@@ -49,11 +51,13 @@ impl Admin {
         base: &Base<'_>,
         retention: &Arc<RetentionState>,
         compaction: &Arc<Board>,
+        produce: &Arc<Produce>,
     ) -> Arc<Self> {
         Arc::new(Self {
             node: Arc::clone(base.node),
             router: Arc::clone(base.router),
             control: Arc::clone(base.control),
+            produce: Arc::clone(produce),
             retention: Arc::clone(retention),
             compaction: Arc::clone(compaction),
             room: Arc::clone(&base.parts.room),

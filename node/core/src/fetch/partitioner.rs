@@ -15,6 +15,7 @@ use imprint_node_base::{
 };
 use imprint_node_state::controller::{
     TopicRecord,
+    erasures::ERASURE_HEADER,
     partitioner::SettlePartitioner,
     settings::{Partitioning, TopicSettings},
 };
@@ -304,6 +305,7 @@ impl Fetch {
         let batches = batches.iter().filter(|batch| batch.marker().is_none());
         let records = batches.flat_map(records_of);
         let records = records.filter(|record| record.offset >= polled.head.position_offset);
+        let records = records.filter(|record| record.header(ERASURE_HEADER).is_none());
         // librdkafka places an empty key at random.
         let keys = records.filter_map(|record| {
             let key = record.key().filter(|key| !key.is_empty())?;

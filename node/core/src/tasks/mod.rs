@@ -8,6 +8,7 @@ pub mod collect;
 mod compaction;
 mod compression;
 pub mod disk_monitor;
+mod erasure;
 mod excess;
 mod expiry_time;
 mod leadership;
@@ -47,6 +48,7 @@ pub fn of_node(monitor: Monitor, groups: &Arc<Groups>) -> Vec<BoxFuture<'static,
             tiering::run(Arc::clone(&core), Arc::clone(groups), io, dir),
         ),
         Box::pin(compression::run(Arc::clone(&core))),
+        once_served(&core, erasure::run(Arc::clone(&core))),
         once_served(&core, Arc::clone(&core.mirrors).run()),
         Box::pin(Arc::clone(&core.logins).keep_users_fresh()),
     ]

@@ -4,6 +4,7 @@ mod apply;
 mod compact;
 mod config_value;
 pub(super) mod describe;
+mod erase;
 mod give_up;
 mod options;
 mod partitions;
@@ -48,6 +49,10 @@ pub enum TopicCommand {
     Trim(trim::TrimArgs),
     /// Compact a topic now, including its active segments
     Compact(compact::CompactArgs),
+    /// Permanently remove a key's values from a compacted topic, on every node and in the bucket
+    Erase(erase::EraseArgs),
+    /// List a topic's erasures, and what they wait for
+    Erasures(erase::ErasuresArgs),
     /// Give up the messages of a history file that every replica has lost
     GiveUp(give_up::GiveUpArgs),
     /// List the topic settings with their ranges and defaults
@@ -130,6 +135,8 @@ pub async fn run(context: &Context, command: TopicCommand) -> Result<(), CliErro
         TopicCommand::Replicas(command) => super::moves::run_topic(context, command).await,
         TopicCommand::Trim(args) => trim::run(context, args).await,
         TopicCommand::Compact(args) => compact::run(context, args).await,
+        TopicCommand::Erase(args) => erase::erase(context, args).await,
+        TopicCommand::Erasures(args) => erase::list(context, args).await,
         TopicCommand::GiveUp(args) => give_up::run(context, args).await,
         TopicCommand::Produce(_) | TopicCommand::Consume(_) => unreachable!("dispatched before"),
         TopicCommand::Options => options::run(context),

@@ -24,6 +24,7 @@ pub mod deleted_users;
 pub mod deleting;
 pub mod deletion;
 pub mod epochs;
+pub mod erasures;
 pub mod former_replication;
 pub mod kafka_access;
 pub mod listeners;

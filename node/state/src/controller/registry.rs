@@ -86,6 +86,9 @@ pub(super) const MUTATIONS: &[Handler] = &[
     Handler::of::<super::cluster_settings::ReportSettings>(),
     Handler::of::<super::cluster_settings::ChangeSettings>(),
     Handler::of::<super::cluster_settings::RestoreSettings>(),
+    // 260 to 279: erasures.
+    Handler::of::<super::erasures::BeginErasure>(),
+    Handler::of::<super::erasures::FinishErasure>(),
 ];
 
 macro_rules! sections {
@@ -134,6 +137,7 @@ sections! {
     factor_origins: super::default_replication::FactorOrigins,
     former_replication: super::former_replication::FormerReplication,
     deleted_users: super::deleted_users::DeletedUsers,
+    erasures: super::erasures::Erasures,
     lost_ids: super::lost_ids::LostIds,
     rotations: super::rotation::Rotations,
     cluster_settings: super::cluster_settings::ClusterSettings,

@@ -84,6 +84,14 @@ macro_rules! with_forwarded_calls {
                 { Box::pin(core.admin.give_up_history(r, context)).await?, rights request }
             SampleCompression = 83, sample_compression(envelope ReplicaQuery => proto v1::CompressionSample)
                 { Box::pin(core.admin.sample_here(&*replica(core, r.partition_id)?)).await, rights none }
+            SearchKey = 84, search_key(envelope KeySearch => envelope KeySearched)
+                { Box::pin(core.admin.search_key_here(replica(core, r.partition_id)?, &r, context)).await?, rights none }
+            ConfirmErasure = 85, confirm_erasure(envelope ErasureQuery => envelope ErasureReply)
+                { Box::pin(core.admin.confirm_erasure_here(&r, context)).await?, rights none }
+            SweepErased = 86, sweep_erased(envelope ReplicaQuery => empty ())
+                { Box::pin(core.admin.sweep_erased_here(replica(core, r.partition_id)?, r.partition_id, context)).await?, rights none }
+            ListErasures = 87, list_erasures(proto v1::ListErasuresRequest => proto v1::ListErasuresResponse)
+                { Box::pin(core.admin.list_erasures(r, context)).await?, rights request }
             ProbeBucket = 90, probe_bucket(envelope BucketProbe => empty ())
                 { Box::pin(core.admin.probe_here(&r, context)).await?, rights SetTieringRequest }
             PurgeObjects = 91, purge_objects(envelope PurgePartition => proto v1::PurgeTieringResponse)

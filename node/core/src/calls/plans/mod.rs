@@ -4,10 +4,11 @@
 //! shown that must still be true, such as the topic's id. A confirmation repeats the dry run, compares the premises, and then makes
 //! the change's own call with the plan's offsets. So no node keeps a plan, and a forged one does nothing that its caller could not do anyway.
 //!
-//! A topic's deletion and a queue's reset carry the topic's id into their commands. For the other changes, the premises are checked
+//! A topic's deletion, an erasure and a queue's reset carry the topic's id into their commands. For the other changes, the premises are checked
 //! just before the command is proposed.
 
 mod access;
+mod erasure;
 mod groups;
 mod schemas;
 mod settings;
@@ -43,6 +44,7 @@ fn request_of(kind: &Kind) -> &dyn Rule {
         Kind::UpdateTopic(request) => request,
         Kind::DeleteTopic(request) => request,
         Kind::TrimTopic(request) => request,
+        Kind::EraseKey(request) => request,
         Kind::SeekGroup(request) => request,
         Kind::ResetQueue(request) => request,
         Kind::DeleteGroup(request) => request,
@@ -118,6 +120,7 @@ impl Plans<'_> {
             Kind::TrimTopic(request) => {
                 done.trims = topics::trim_to(core, &request, &offsets, context).await;
             }
+            Kind::EraseKey(request) => done.erasure = core.call(request, context).await?.erasure,
             Kind::SeekGroup(request) => {
                 done.seeks = groups::seek_to(core, &request, &offsets, context)
                     .boxed()
@@ -156,6 +159,7 @@ impl Plans<'_> {
             Kind::UpdateTopic(request) => settings::of_topic(core, request, context).boxed(),
             Kind::DeleteTopic(request) => topics::deletion(core, request, state, context).boxed(),
             Kind::TrimTopic(request) => topics::trim(core, request, state, context).boxed(),
+            Kind::EraseKey(request) => erasure::of_key(core, request, context).boxed(),
             Kind::SeekGroup(request) => groups::seek(core, request, state, context).boxed(),
             Kind::ResetQueue(request) => groups::reset(core, request, state, context).boxed(),
             Kind::DeleteGroup(request) => groups::deletion(core, request, context).boxed(),

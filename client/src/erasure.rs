@@ -1,0 +1,61 @@
+//! Erasing a key's values from a compacted topic.
+
+use crate::admin::Admin;
+use crate::error::ClientError;
+use crate::unary::Policy;
+use bytes::Bytes;
+use imprint_proto::v1;
+use std::time::Duration;
+
+/// Added to the deadline. The server searches the topic for up to 10 s of it.
+const ERASE_WAIT: Duration = Duration::from_secs(30);
+
+impl Admin {
+    /// Starts to erase all values of `key` that the topic has now. The cluster then finishes by itself, which [`Admin::erasure`] shows.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` unless the topic can be compacted, `TOPIC_NOT_FOUND`, `TOPIC_IS_MIRROR`, `TOPIC_PROTECTED`, `ERASURE_LIMIT`,
+    /// `FEATURE_INACTIVE`, or one of the [common errors](ClientError#common-errors). After an unknown outcome, call it again: that also
+    /// erases the values written meanwhile.
+    pub async fn erase_key(
+        &self,
+        topic: &str,
+        key: &[u8],
+    ) -> Result<v1::EraseKeyResponse, ClientError> {
+        let request = v1::EraseKeyRequest {
+            topic: topic.to_owned(),
+            key: Bytes::copy_from_slice(key),
+            topic_id: 0,
+        };
+        let policy = Policy {
+            wait: ERASE_WAIT,
+            ..Policy::once()
+        };
+        self.client.ask_with(request, policy).await
+    }
+
+    /// The topic's erasures that the cluster remembers, oldest first.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, `FEATURE_INACTIVE`, or one of the [common errors](ClientError#common-errors).
+    pub async fn erasures(&self, topic: &str) -> Result<Vec<v1::Erasure>, ClientError> {
+        self.list_erasures(topic, 0).await
+    }
+
+    /// One erasure, also if its topic was deleted. `None` if the cluster does not know it.
+    ///
+    /// # Errors
+    /// `FEATURE_INACTIVE`, or one of the [common errors](ClientError#common-errors).
+    pub async fn erasure(&self, topic: &str, id: u64) -> Result<Option<v1::Erasure>, ClientError> {
+        let listed = self.list_erasures(topic, id).await?;
+        Ok(listed.into_iter().find(|erasure| erasure.id == id))
+    }
+
+    async fn list_erasures(&self, topic: &str, id: u64) -> Result<Vec<v1::Erasure>, ClientError> {
+        let request = v1::ListErasuresRequest {
+            topic: topic.to_owned(),
+            id,
+        };
+        Ok(self.client.ask(request).await?.erasures)
+    }
+}

@@ -1,0 +1,94 @@
+//! What the running erasures wait for, as of the last round. Only the controller's leader has any.
+
+use parking_lot::Mutex;
+use std::{collections::BTreeMap, time::Duration};
+use tokio::time::Instant;
+
+/// An erasure that is held up for this long is a problem. Elections and restarts take less.
+const PROBLEM_AFTER: Duration = Duration::from_secs(30);
+
+/// Of a topic's oldest running erasure. The later ones wait for that.
+#[derive(Debug, Clone)]
+pub(crate) struct Wait {
+    pub topic: String,
+    pub topic_id: u64,
+    pub id: u64,
+    pub detail: String,
+    /// False while it makes the progress that the topic's settings allow.
+    pub is_held_up: bool,
+}
+
+/// By topic id, each with the time since which it has been held up, or not.
+#[derive(Debug, Default)]
+pub(crate) struct Waits(Mutex<BTreeMap<u64, (Wait, Instant)>>);
+
+impl Waits {
+    /// Replaces all waits.
+    pub fn set(&self, waits: impl IntoIterator<Item = Wait>) {
+        let mut known = self.0.lock();
+        let before = std::mem::take(&mut *known);
+        for wait in waits {
+            let since = match before.get(&wait.topic_id) {
+                Some((last, since)) if (last.id, last.is_held_up) == (wait.id, wait.is_held_up) => {
+                    *since
+                }
+                _ => Instant::now(),
+            };
+            known.insert(wait.topic_id, (wait, since));
+        }
+    }
+
+    /// For a running erasure.
+    pub fn detail(&self, topic_id: u64, id: u64) -> String {
+        match self.0.lock().get(&topic_id) {
+            Some((wait, _)) if wait.id == id => wait.detail.clone(),
+            Some((wait, _)) if wait.id < id => {
+                format!("after erasure {}: {}", wait.id, wait.detail)
+            }
+            _ => "not checked yet".to_owned(),
+        }
+    }
+
+    pub fn problems(&self) -> Vec<String> {
+        let known = self.0.lock();
+        let stuck = known
+            .values()
+            .filter(|(wait, since)| wait.is_held_up && since.elapsed() >= PROBLEM_AFTER);
+        Vec::from_iter(stuck.map(|(wait, _)| {
+            let (id, topic, detail) = (wait.id, &wait.topic, &wait.detail);
+            format!("erasure {id} in topic {topic} cannot finish: {detail}")
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_erasure_is_a_problem_only_while_it_stays_held_up() {
+        let waits = Waits::default();
+        for (id, detail, is_held_up, problems) in [
+            (1, "compacting", false, 0),
+            (1, "compacting", false, 0),
+            (1, "node 3 is down", true, 0),
+            (1, "node 2 is down", true, 1),
+            (2, "node 2 is down", true, 0),
+            (2, "node 2 is down", true, 1),
+        ] {
+            waits.set([Wait {
+                topic: "t".into(),
+                topic_id: 7,
+                id,
+                detail: detail.into(),
+                is_held_up,
+            }]);
+            assert_eq!(waits.problems().len(), problems, "{id} {detail}");
+            assert_eq!(waits.detail(7, id), detail);
+            tokio::time::sleep(PROBLEM_AFTER).await;
+        }
+        assert_eq!(waits.detail(7, 3), "after erasure 2: node 2 is down");
+        waits.set([]);
+        assert!(waits.problems().is_empty());
+    }
+}

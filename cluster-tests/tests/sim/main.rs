@@ -87,6 +87,12 @@ fn idle_partitions_move_promptly_to_a_restarted_node() {
 }
 
 #[test]
+fn keys_are_erased_under_faults_and_no_disk_keeps_their_values() {
+    let history = repeatable_history(&["--seed", "0", "--scenario", "erasure"]);
+    assert_counted(&history, &[" erasures", " values found before"]);
+}
+
+#[test]
 fn records_expire_while_settings_change_and_the_controller_is_repaired() {
     let history = repeatable_history(&["--seed", "8", "--expiry"]);
     assert_counted(

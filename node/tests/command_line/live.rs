@@ -2,6 +2,7 @@
 
 mod apply;
 mod consuming;
+mod erase;
 mod exec;
 mod habits;
 mod json_input;

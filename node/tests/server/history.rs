@@ -5,6 +5,7 @@ mod checks;
 mod compaction;
 mod compression;
 mod custody;
+mod erasure;
 mod retention;
 mod tiering;
 mod verification;

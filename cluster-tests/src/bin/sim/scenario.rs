@@ -2,6 +2,7 @@
 
 pub(crate) mod crossed;
 pub mod cuts;
+pub(crate) mod erasure;
 pub mod expiry;
 mod past;
 pub(crate) mod repair;

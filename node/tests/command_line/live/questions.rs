@@ -82,6 +82,25 @@ fn no_answer_reaches_a_topic_that_was_created_again() {
 }
 
 #[test]
+fn an_erasure_shows_what_it_cannot_reach_and_spares_a_topic_that_was_created_again() {
+    let live = Live::start(1);
+    let create = || {
+        live.ok("topic create t --set cleanup.policy=compact");
+        live.pipe("produce t -k person", "secret\n");
+    };
+    create();
+    let line = "topic erase t --key person --wait";
+    let asked = live.answer(line, || {
+        live.ok("topic delete t -y");
+        create();
+    });
+    assert_shows(asked, 1, &["Not reached", "deleted and created again"]);
+    assert_eq!(live.ok("consume t -e"), "secret\n");
+    assert_shows(live.answer(line, || {}), 0, &["done"]);
+    assert_eq!(live.ok("consume t -e"), "\n");
+}
+
+#[test]
 fn a_reset_and_a_trim_go_to_the_offsets_that_were_shown() {
     let live = Live::start(1);
     live.ok("topic create t -p 2");

@@ -42,6 +42,8 @@ fn rule(service: &str, method: &str) -> Option<&'static [Need]> {
         ("Schema", "DeleteSchema" | "ConfigureSchemas") => &[(Admin, Topic)],
         ("Schema", "ExportSchemas") => &[(Backup, Cluster)],
         ("Schema", "ImportSchemas") => &[(Admin, Cluster)],
+        ("Operations", "EraseKey") => &[(Admin, Topic)],
+        ("Operations", "ListErasures") => &[(Describe, Topic)],
         ("Operations", "PollVerification" | "VerifyObjects") => &[(Admin, Topic)],
         ("Backup", "PauseCompaction" | "GetCheckpoint" | "ExportOffsets") => &[(Backup, Cluster)],
         // Of a sample's changes the last counts, which deletes a user.

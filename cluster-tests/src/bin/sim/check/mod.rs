@@ -92,6 +92,7 @@ pub enum Invariant {
     NoRecordSkipped,
     OnlyAnnounced,
     FreshIds,
+    Erased,
 }
 
 impl fmt::Display for Invariant {
@@ -152,6 +153,7 @@ impl fmt::Display for Invariant {
             Self::NoRecordSkipped => "I52 (no group skips a record)",
             Self::OnlyAnnounced => "I53 (a give-up costs only what it announced)",
             Self::FreshIds => "I54 (no id is used again)",
+            Self::Erased => "I55 (an erasure removes its values, and no others)",
         })
     }
 }

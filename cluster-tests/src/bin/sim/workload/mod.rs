@@ -4,6 +4,7 @@ pub mod admin;
 pub mod archive;
 mod consumer_groups;
 pub mod crossed;
+pub mod erasure;
 pub mod kafka;
 pub mod mirror;
 pub mod operator;

@@ -138,7 +138,7 @@ async fn members(actor: &Actor) -> Result<Vec<v1::ClusterMember>, ClientError> {
     Ok(members)
 }
 
-async fn unfinished(actor: &Actor) -> Result<Option<String>, ClientError> {
+pub(super) async fn unfinished(actor: &Actor) -> Result<Option<String>, ClientError> {
     let mut members = members(actor).await?;
     members.retain(|member| member.state != "active");
     let moves = actor.call(actor.client.admin().list_moves()).await?.moves;

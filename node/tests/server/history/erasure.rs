@@ -1,0 +1,143 @@
+//! An erasure is done only when no file has the key's values.
+
+use super::tiering::objects;
+use super::*;
+use imprint_client::v1::ErasureState;
+use imprint_corpus::eventually;
+
+/// It repeats no four bytes of itself, so compression keeps it whole where it first occurs.
+const SECRET: &str = "Zq7-xK2_mW9+pJ4~vB6!hN3";
+const KEY: &str = "person";
+
+impl Cluster {
+    /// Has the values of two keys in one Kafka batch.
+    async fn with_secret(settings: &[(&str, &str)]) -> Self {
+        let cluster = Self::new().await;
+        cluster.alter(settings).await;
+        let pairs = [(KEY, SECRET), ("other", "stays")];
+        let pairs = pairs.map(|(key, value)| (key.to_owned(), Some(value.to_owned())));
+        cluster.put(&mut BTreeMap::new(), &pairs).await;
+        eventually!("every node has it", cluster.files_with_secret().len() >= 3).await;
+        cluster
+    }
+
+    fn files_with_secret(&self) -> Vec<std::path::PathBuf> {
+        let files = objects(self.dir.path()).into_iter();
+        let files = files.filter(|path| !path.ends_with("reserve"));
+        Vec::from_iter(files.filter(|path| {
+            String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).contains(SECRET)
+        }))
+    }
+
+    async fn erase(&self) -> u64 {
+        let admin = self.client.admin();
+        let begun = eventually!("it begins", admin.erase_key("t", KEY.as_bytes()).await).await;
+        begun.erasure.unwrap().id
+    }
+
+    async fn wait_erasure(&self, id: u64, state: ErasureState, detail: &str) {
+        let admin = self.client.admin();
+        eventually!(
+            format!("erasure {id} is {state:?}: {detail}"),
+            admin.erasure("t", id).await.ok().flatten(),
+            |now| now
+                .as_ref()
+                .is_some_and(|it| it.state() == state && it.detail.contains(detail))
+        )
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_erasure_waits_for_a_transaction_and_the_minimum_lag_and_spares_later_values() {
+    let cluster = Cluster::with_secret(&[("cleanup_policy", "compact")]).await;
+    let mut producer = start(&cluster.client, "open").await;
+    let message = NewMessage {
+        key: Some(KEY.as_bytes()),
+        payload: SECRET.as_bytes(),
+        ..NewMessage::default()
+    };
+    let sent = producer.topic("t").await.unwrap().send(message).await;
+    sent.unwrap().wait().await.unwrap();
+
+    let (id, running) = (cluster.erase().await, ErasureState::Running);
+    let later = [(KEY.to_owned(), Some("later".to_owned()))];
+    cluster.put(&mut BTreeMap::new(), &later).await;
+    cluster
+        .wait_erasure(id, running, "a transaction is open")
+        .await;
+    producer.abort().await.unwrap();
+    producer.close().await.unwrap();
+    cluster
+        .wait_erasure(id, running, "min_compaction_lag_ms")
+        .await;
+    assert!(!cluster.files_with_secret().is_empty());
+
+    cluster.alter(&[("min_compaction_lag_ms", "0")]).await;
+    cluster.wait_erasure(id, ErasureState::Done, "").await;
+    let left = cluster.files_with_secret();
+    assert!(left.is_empty(), "{left:?}");
+    let mut values = read(&cluster.client, "t").await;
+    values.retain(|value| !value.is_empty());
+    assert_eq!(values, ["stays", "later"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_erasure_waits_for_a_node_whose_replica_has_moved_away_and_covers_trimmed_values() {
+    let settings = [
+        ("cleanup_policy", "compact"),
+        ("min_compaction_lag_ms", "0"),
+    ];
+    let mut cluster = Cluster::with_secret(&settings).await;
+    cluster.compact().await;
+    // The value is now in a compacted file, where no reader finds it.
+    cluster.imprint("topic trim t --before 1 -y").unwrap();
+    let away = cluster.partition().await.leader_node % 3 + 1;
+    cluster.stop(&[away]).await;
+    let admin = cluster.client.admin();
+    // A lower factor drops the replica of a node that is down.
+    eventually!("the move begins", {
+        let status = admin.status().await.ok()?;
+        status.nodes.iter().find(|node| !node.alive)?;
+        admin.set_replication("t", 2, false).await.ok()
+    })
+    .await;
+    eventually!(
+        "the move ends",
+        admin.list_moves().await.is_ok_and(|it| it.moves.is_empty())
+    )
+    .await;
+
+    let (id, down) = (cluster.erase().await, format!("node {away} is down"));
+    cluster.wait_erasure(id, ErasureState::Running, &down).await;
+    assert!(!cluster.files_with_secret().is_empty());
+    cluster.start(&[away]).await;
+    cluster.wait_erasure(id, ErasureState::Done, "").await;
+    let left = cluster.files_with_secret();
+    assert!(left.is_empty(), "{left:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_erasure_is_refused_while_segments_are_in_the_bucket_and_stops_with_its_topic() {
+    let cluster = Cluster::with_secret(&[("segment_bytes", "65536")]).await;
+    cluster.set_bucket();
+    let end = cluster.tier_all().await.end_offset;
+    cluster
+        .alter(&[("tiered", "false"), ("cleanup_policy", "compact")])
+        .await;
+    let admin = cluster.client.admin();
+    let refused = admin.erase_key("t", KEY.as_bytes()).await.unwrap_err();
+    assert!(refused.message().contains("in the bucket"), "{refused}");
+    assert_eq!(cluster.partition().await.end_offset, end);
+
+    cluster.imprint("topic trim t --before end -y").unwrap();
+    // The minimum lag keeps it running.
+    let id = cluster.erase().await;
+    cluster.imprint("topic delete t -y").unwrap();
+    cluster
+        .imprint("topic create t --set cleanup_policy=compact")
+        .unwrap();
+    let waited = cluster.imprint(&format!("topic erasures t --id {id} --wait"));
+    assert!(waited.unwrap_err().contains("the topic was deleted"));
+    assert!(admin.erasures("t").await.unwrap().is_empty());
+}

@@ -90,6 +90,9 @@ pub(super) const MUTATIONS: &[Handler] = &[
     Handler::of::<super::tenants::SetTenant>(),
     Handler::of::<super::tenants::DeleteTenant>(),
     Handler::of::<super::tenants::usage::RecordUsage>(),
+    // 280 to 299: erasures.
+    Handler::of::<super::erasures::BeginErasure>(),
+    Handler::of::<super::erasures::FinishErasure>(),
 ];
 
 macro_rules! sections {
@@ -138,6 +141,7 @@ sections! {
     factor_origins: super::default_replication::FactorOrigins,
     former_replication: super::former_replication::FormerReplication,
     deleted_users: super::deleted_users::DeletedUsers,
+    erasures: super::erasures::Erasures,
     lost_ids: super::lost_ids::LostIds,
     rotations: super::rotation::Rotations,
     cluster_settings: super::cluster_settings::ClusterSettings,

@@ -144,6 +144,8 @@ features! {
     DELETED_USERS = "deleted-users", 9, always, "a deleted user's name is used again only with consent, since their client certificates would work again";
     /// The controller holds the settings that must be equal on all nodes.
     CLUSTER_SETTINGS = "cluster-settings", 9, always, "logins, limits and defaults are settings of the cluster, which a command can change";
+    /// The controller marks a topic before it deletes it as empty, and a write removes the mark.
+    TOPIC_PRUNING = "topic-pruning", 9, always, "a file can remove a topic that is empty, without losing a write that races";
     /// A user's old password can stay valid for a while.
     PASSWORD_ROTATION = "password-rotation", 9, always, "an old password can stay valid for a while beside the new one";
     /// A state machine skips ids after a cut of its log, and a gap can abort the transactions that are open across it.

@@ -13,6 +13,7 @@ mod kafka_counts;
 pub(crate) mod objects;
 mod partitions;
 mod polled;
+mod pruning;
 mod sizes;
 mod tiering;
 mod topics;

@@ -3,6 +3,7 @@
 mod features;
 mod member;
 mod placement;
+mod pruning;
 
 use super::{
     CONTROLLER, CoreParts,

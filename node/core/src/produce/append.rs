@@ -10,6 +10,7 @@
 use super::Produce;
 use crate::{
     Confirmation,
+    control::Control,
     routing::{leader::propose_failure, lookup::Found, query::questions},
 };
 use imprint_node_base::{
@@ -19,7 +20,7 @@ use imprint_node_base::{
 };
 use imprint_node_state::{
     backend::{Outcome, ProducerRefusal, ProposalPipeline, ProposeError, Proposed, Replica},
-    controller::ControllerState,
+    controller::{ControllerState, TopicRecord},
 };
 use imprint_proto::{
     batch::{AdmittedBatch, PRODUCER_HEADER_KEY},
@@ -63,7 +64,8 @@ impl From<Failure> for NotAppended {
 pub(super) struct Pending {
     outcome: Outcome,
     metrics: Arc<Metrics>,
-    topic_id: u64,
+    control: Arc<Control>,
+    topic: Arc<TopicRecord>,
     bytes: u64,
     messages: u32,
     proposed_at: Instant,
@@ -102,7 +104,8 @@ impl Produce {
         Ok(Pending {
             outcome,
             metrics: Arc::clone(metrics),
-            topic_id: target.found.topic.topic_id,
+            control: Arc::clone(&self.control),
+            topic: Arc::clone(&target.found.topic),
             bytes,
             messages,
             proposed_at,
@@ -205,9 +208,10 @@ impl Pending {
         } else {
             metrics.appended(self.bytes, self.messages);
             metrics.commits.observe(self.proposed_at.elapsed());
-            let traffic = metrics.traffic.of(self.topic_id);
+            let traffic = metrics.traffic.of(self.topic.topic_id);
             traffic.bytes_in.inc_by(self.bytes);
         }
+        self.control.keep_topic(&self.topic).await?;
         Ok(proposed)
     }
 

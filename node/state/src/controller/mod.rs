@@ -39,6 +39,7 @@ pub mod partitioner;
 pub mod placement;
 mod producers;
 pub mod protection;
+pub mod pruning;
 mod queues;
 pub mod records;
 pub mod redundancy;

@@ -26,6 +26,9 @@ pub(super) const MUTATIONS: &[Handler] = &[
     Handler::of::<super::assignment::PinLeaders>(),
     Handler::of::<super::deletion::DeleteTopicById>(),
     Handler::of::<super::partitioner::SettlePartitioner>(),
+    Handler::of::<super::pruning::MarkTopic>(),
+    Handler::of::<super::pruning::UnmarkTopic>(),
+    Handler::of::<super::pruning::DeleteMarkedTopic>(),
     // 60 to 79: users, rights and quotas.
     Handler::of::<super::users::PutUser>(),
     Handler::of::<super::users::DeleteUser>(),
@@ -127,6 +130,7 @@ sections! {
     roster: super::roster::RosterRecord,
     moves: super::roster::MovesRecord,
     placement: super::maintenance::PlacementRecord,
+    prune_marks: super::pruning::PruneMarks,
     restore: super::restore::RestoreRecord,
     mirrors: super::mirrors::MirrorsRecord,
     recoveries: super::Recoveries,

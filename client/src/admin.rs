@@ -14,7 +14,7 @@ use tokio::time::Instant;
 /// Added to the deadline of a call that follows a verification.
 const POLL_WAIT: Duration = Duration::from_secs(5);
 /// Added to the deadline of a review, which waits this long for partitions and coordinators that do not answer.
-const REVIEW_WAIT: Duration = Duration::from_secs(6);
+pub(crate) const REVIEW_WAIT: Duration = Duration::from_secs(6);
 /// The time of a verification at a server that does it in one call, unless the caller gives one.
 const VERIFY_WAIT: Duration = Duration::from_secs(600);
 

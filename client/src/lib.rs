@@ -60,6 +60,7 @@ mod admin;
 mod ambient;
 mod backups;
 mod client;
+mod cluster_file;
 mod coalesce;
 mod consumer;
 mod details;

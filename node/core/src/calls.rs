@@ -11,6 +11,7 @@
 //!
 //! `listener/grpc/services.rs` makes the services from the same rows. A method without a row is not served.
 
+pub mod cluster_file;
 mod plans;
 
 use super::{
@@ -99,6 +100,14 @@ macro_rules! with_calls {
                 review(ReviewRequest) -> ReviewResponse { plans().review, needs plans::needs(r.change.as_ref(), caller), waits LONG }
                 confirm(ConfirmRequest) -> ConfirmResponse
                     { plans().confirm, needs plans::needs(r.plan.as_ref().and_then(|plan| plan.change.as_ref()), caller), waits LONG }
+            }
+
+            // A step is audited as its own call.
+            ClusterFileService {
+                export_cluster(ExportClusterRequest) -> ClusterFile { files().export, needs cluster_file::to_export_file(r), audit whole(r) }
+                compare_cluster(CompareClusterRequest) -> CompareClusterResponse
+                    { files().compare, needs cluster_file::to_compare(r), waits LONG, lasts COMPARED_WITHIN }
+                apply_step(ApplyStepRequest) -> ApplyStepResponse { files().apply_step, needs cluster_file::to_apply(r, caller), waits LONG }
             }
 
             GroupService {
@@ -301,6 +310,8 @@ pub use with_calls;
 
 /// For calls that wait for other nodes or for elections.
 const LONG: Duration = Duration::from_secs(25);
+/// For a file whose every topic is new.
+const COMPARED_WITHIN: Duration = Duration::from_secs(600);
 
 /// False for the calls of the data path, and for an operator's that must work without the controller's leader.
 const fn needs_controller(method: &str) -> bool {
@@ -370,6 +381,10 @@ impl Core {
         context: &'a CallContext,
     ) -> Reply<'a, R::Response> {
         request.serve(self, context)
+    }
+
+    fn files(&self) -> cluster_file::Files<'_> {
+        cluster_file::Files(self)
     }
 
     fn plans(&self) -> plans::Plans<'_> {

@@ -4,7 +4,7 @@ use super::Admin;
 use crate::{
     CONTROLLER,
     routing::{
-        lookup::{Found, all_partitions},
+        lookup::{Found, all_partitions, check_not_internal},
         query::{ask_each, replica_query},
     },
 };
@@ -65,6 +65,11 @@ impl Admin {
         context: &CallContext,
     ) -> Result<(), Failure> {
         self.node.check_not_stopping()?;
+        check_not_internal(&topic.name)?;
+        // A link or a restore writes without regard to the mark.
+        let state = self.node.controller();
+        state.sections.mirrors.check_writable(topic)?;
+        state.sections.restore.check_filled(topic)?;
         let deleted = Box::pin(self.mark_and_delete(topic, context)).await;
         if deleted.is_err() {
             // Otherwise the next write does this.

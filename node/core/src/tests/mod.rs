@@ -4,6 +4,7 @@ mod appends;
 mod excess;
 mod polls;
 mod producers;
+mod pruning;
 mod retention;
 mod streams;
 mod topics;

@@ -24,8 +24,20 @@ impl UserAdmin {
         context: &CallContext,
     ) -> Result<v1::CreateBindingsResponse, Failure> {
         let add = parse(&request.bindings)?;
+        self.check_not_denied_by(add.clone(), context)?;
+        let remove = BTreeSet::new();
+        self.change(ChangeBindings { add, remove }, context).await?;
+        Ok(v1::CreateBindingsResponse {})
+    }
+
+    /// Refuses bindings that their caller could not remove.
+    pub(crate) fn check_not_denied_by(
+        &self,
+        bindings: Vec<Binding>,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
         let mut trial = Users::default();
-        trial.bindings.change(add.clone(), |_| false);
+        trial.bindings.change(bindings, |_| false);
         let is_denied = |right| {
             self.node
                 .access
@@ -36,9 +48,7 @@ impl UserAdmin {
                            auth.admins may add these";
             return Err(Failure::invalid("bindings", problem));
         }
-        let remove = BTreeSet::new();
-        self.change(ChangeBindings { add, remove }, context).await?;
-        Ok(v1::CreateBindingsResponse {})
+        Ok(())
     }
 
     pub(crate) async fn delete_bindings(

@@ -65,7 +65,9 @@ fn from_kafka(key: &Key, name: &str, value: &str) -> String {
     }
 }
 
-fn checked(request: &v1::UpdateClusterConfigRequest) -> Result<ChangeSettings, Failure> {
+pub(crate) fn checked_settings(
+    request: &v1::UpdateClusterConfigRequest,
+) -> Result<ChangeSettings, Failure> {
     let mut changes = BTreeMap::new();
     let set = request
         .set
@@ -116,7 +118,7 @@ impl UserAdmin {
         request: v1::UpdateClusterConfigRequest,
         context: &CallContext,
     ) -> Result<v1::ClusterConfig, Failure> {
-        let change = checked(&request)?;
+        let change = checked_settings(&request)?;
         self.node.check_formed()?;
         Box::pin(self.control.need_feature(CLUSTER_SETTINGS, context)).await?;
         Box::pin(self.control.await_reported_settings(context)).await?;

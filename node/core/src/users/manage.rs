@@ -60,13 +60,7 @@ impl UserAdmin {
         check_user("name", &request.name)?;
         if !request.reuse_name && self.node.settings.get(keys::TLS_CA).is_some() {
             self.current(context).await?;
-            if self.node.controller().was_user(&request.name) {
-                return Err(Subreason::ConfirmationRequired.failure(format!(
-                    "{:?} is the name of a deleted user, whose client certificates would log in as the new one. Choose another \
-                     name, or revoke them and pass --reuse-name (reuse_name in gRPC)",
-                    request.name
-                )));
-            }
+            self.check_name_is_new(&request.name)?;
         }
         let put = PutUser {
             password: self.hash(&request.name, request.password).await?,
@@ -78,6 +72,18 @@ impl UserAdmin {
         };
         self.change(put, context).await?;
         Ok(v1::CreateUserResponse {})
+    }
+
+    /// Refuses the name of a deleted user, if client certificates can log in.
+    pub(crate) fn check_name_is_new(&self, name: &str) -> Result<(), Failure> {
+        if self.node.settings.get(keys::TLS_CA).is_none() || !self.node.controller().was_user(name)
+        {
+            return Ok(());
+        }
+        Err(Subreason::ConfirmationRequired.failure(format!(
+            "{name:?} is the name of a deleted user, whose client certificates would log in as the new one. Choose another name, or \
+             revoke them and pass --reuse-name to `imprint user create` (reuse_name in gRPC)"
+        )))
     }
 
     pub(crate) async fn update_user(
@@ -271,7 +277,7 @@ impl UserAdmin {
         request: v1::CreateAclsRequest,
         context: &CallContext,
     ) -> Result<v1::CreateAclsResponse, Failure> {
-        let (grant, revoke) = (records(&request.acls)?, Vec::new());
+        let (grant, revoke) = (acl_records(&request.acls)?, Vec::new());
         self.change(ChangeAcls { grant, revoke }, context).await?;
         Ok(v1::CreateAclsResponse {})
     }
@@ -282,7 +288,7 @@ impl UserAdmin {
         acls: &[v1::Acl],
         context: &CallContext,
     ) -> Result<(), Failure> {
-        let (grant, revoke) = (records(acls)?, Vec::new());
+        let (grant, revoke) = (acl_records(acls)?, Vec::new());
         self.validate_change(ChangeAcls { grant, revoke }, context)
             .await
     }
@@ -292,7 +298,7 @@ impl UserAdmin {
         request: v1::DeleteAclsRequest,
         context: &CallContext,
     ) -> Result<v1::DeleteAclsResponse, Failure> {
-        let (grant, mut revoke) = (Vec::new(), records(&request.acls)?);
+        let (grant, mut revoke) = (Vec::new(), acl_records(&request.acls)?);
         let users = self.current(context).await?;
         let is_granted = |(name, acl): &(String, AclRecord)| {
             users.user(name).is_ok_and(|user| user.acls.contains(acl))
@@ -422,7 +428,7 @@ impl UserAdmin {
     }
 }
 
-pub(super) fn check_count(field: &str, count: usize) -> Result<(), Failure> {
+pub(crate) fn check_count(field: &str, count: usize) -> Result<(), Failure> {
     match count <= MAX_ACLS_PER_USER {
         true => Ok(()),
         false => Err(Failure::invalid(
@@ -432,11 +438,12 @@ pub(super) fn check_count(field: &str, count: usize) -> Result<(), Failure> {
     }
 }
 
-fn records(acls: &[v1::Acl]) -> Result<Vec<(String, AclRecord)>, Failure> {
+pub(crate) fn acl_records(acls: &[v1::Acl]) -> Result<Vec<(String, AclRecord)>, Failure> {
     check_count("acls", acls.len())?;
-    let record = |acl: &v1::Acl| {
-        check_user("user", &acl.user)?;
-        Ok((acl.user.clone(), AclRecord::try_from(acl)?))
-    };
-    acls.iter().map(record).collect()
+    acls.iter().map(acl_record).collect()
+}
+
+pub(crate) fn acl_record(acl: &v1::Acl) -> Result<(String, AclRecord), Failure> {
+    check_user("user", &acl.user)?;
+    Ok((acl.user.clone(), AclRecord::try_from(acl)?))
 }

@@ -44,6 +44,8 @@ fn rule(service: &str, method: &str) -> Option<&'static [Need]> {
         ("Schema", "ImportSchemas") => &[(Admin, Cluster)],
         ("Operations", "PollVerification" | "VerifyObjects") => &[(Admin, Topic)],
         ("Backup", "PauseCompaction" | "GetCheckpoint" | "ExportOffsets") => &[(Backup, Cluster)],
+        // A sample file has users, and a sample step deletes one.
+        ("ClusterFile", _) => &[(Admin, Cluster)],
         // Of a sample's changes the last counts, which deletes a user.
         ("Plan", "Review" | "Confirm") => &[(Admin, Cluster)],
         ("Admin", "SetFeature" | "ReplaceVolume") | ("Access" | "Backup" | "Member" | "Mirror" | "Operations", _) => &[(Admin, Cluster)],

@@ -54,7 +54,8 @@ impl Queues {
         edits.retain(|_, value| value.is_some() || request.replace);
         let is_new = !exists && edits.values().any(Option::is_some);
         if !edits.is_empty() {
-            self.change_group_configs(&group, edits, context).await?;
+            let change = self.checked_change(&group, edits)?;
+            self.change_configs(change, context).await?;
         }
         if is_new {
             // It is then listed. This fails if a worker has just made it, and the settings hold either way.
@@ -174,13 +175,12 @@ impl Queues {
         }
     }
 
-    /// Sets a group's configs, or deletes those without a value.
-    async fn change_group_configs(
+    /// The command that sets a group's configs, or deletes those without a value.
+    pub(crate) fn checked_change(
         &self,
         group: &str,
         mut edits: BTreeMap<String, Option<String>>,
-        context: &CallContext,
-    ) -> Result<(), Failure> {
+    ) -> Result<ChangeConfigs, Failure> {
         any_group(group)?;
         for (name, value) in &mut edits {
             *value = GroupConfigs::known(name)?.check_edit(value.as_deref())?;
@@ -192,7 +192,7 @@ impl Queues {
         let mut after = self.node.controller().as_ref().clone();
         change.clone().apply(&mut after)?;
         GroupConfigs::of(&after, &self.node.settings, group).check()?;
-        self.change_configs(change, context).await
+        Ok(change)
     }
 }
 

@@ -2,13 +2,13 @@
 
 use imprint_node_state::controller::configs::{self, Definition};
 use imprint_node_state::controller::settings::MAX_BATCH_BYTES;
-use serde_json::Value;
 
 /// A value that only Kafka allows becomes the nearest one, as in CreateTopics. What is invalid stays, for the caller to refuse.
-pub(super) fn setting(name: String, value: &Value, max_batch_bytes: u64) -> (String, String) {
-    let text = value
-        .as_str()
-        .map_or_else(|| value.to_string(), str::to_owned);
+pub(super) fn setting(
+    (name, text): (String, String),
+    max_batch_bytes: u64,
+    warnings: &mut Vec<String>,
+) -> (String, String) {
     let Some(config) = Definition::find(configs::TOPIC, &name) else {
         return (name, whole_number(&text).unwrap_or(text));
     };
@@ -23,9 +23,9 @@ pub(super) fn setting(name: String, value: &Value, max_batch_bytes: u64) -> (Str
         Some(kafkas) => {
             let nearest = row.nearest_to_kafka(&kafkas, max_batch_bytes);
             if nearest != kafkas && nearest.parse::<u64>().is_ok() {
-                super::warn(&[format!(
+                warnings.push(format!(
                     "{name}={kafkas} becomes {nearest}, the nearest value that this cluster allows"
-                )]);
+                ));
             }
             (name, nearest)
         }
@@ -34,7 +34,7 @@ pub(super) fn setting(name: String, value: &Value, max_batch_bytes: u64) -> (Str
 }
 
 /// Helm holds numbers as floats, so it writes `6.048e+08`, and 9223372036854776000 for Java's `Long.MAX_VALUE`.
-fn whole_number(text: &str) -> Option<String> {
+pub(super) fn whole_number(text: &str) -> Option<String> {
     if text.parse::<i64>().is_ok() {
         return None;
     }

@@ -1,0 +1,254 @@
+//! Exports a cluster as one file, and makes a cluster match such a file.
+//!
+//! A comparison checks the whole file, finds each difference in one state of the controller, and tries out its change. The result
+//! is a list of steps, each a request and a digest of what it replaces. The client shows them and sends them back one by one. So no
+//! node keeps a plan, and a forged step does nothing that its caller could not do anyway.
+//!
+//! The order of the steps works on an empty cluster, and wherever it stops, nobody has a right that neither the cluster nor the
+//! file gave them: see [`Files::compare`].
+
+mod access;
+mod check;
+mod config_value;
+mod export;
+mod queues;
+mod settings;
+mod step;
+mod tenants;
+mod topic_settings;
+mod topics;
+
+pub use check::check_file;
+pub(super) use export::to_export_file;
+pub(super) use step::to_apply;
+
+use crate::{Core, access::Need};
+use check::Wanted;
+use futures_util::FutureExt;
+use imprint_node_base::{
+    access::{Resource, Right},
+    failure::Failure,
+    request::CallContext,
+    support::btree,
+};
+use imprint_node_state::controller::{ControllerState, settings::Settings};
+use imprint_proto::v1::{self, FileDifference, FileEffect, FileSection, file_step::Kind};
+use std::sync::Arc;
+
+pub(super) struct Files<'a>(pub &'a Core);
+
+/// What it takes to see a section. Topics and queues are checked one by one.
+fn to_see(section: FileSection) -> &'static [Need<'static>] {
+    match section {
+        FileSection::Unspecified | FileSection::Topics | FileSection::Queues => &[],
+        // One of them is `auth.admins`.
+        FileSection::Settings => &[
+            (Right::DescribeConfigs, Resource::Cluster),
+            (Right::Describe, Resource::Users),
+        ],
+        FileSection::Tenants => &[(Right::Describe, Resource::Cluster)],
+        FileSection::Users | FileSection::Rights | FileSection::Bindings => {
+            &[(Right::Describe, Resource::Users)]
+        }
+        FileSection::Quotas => &[(Right::DescribeConfigs, Resource::Users)],
+    }
+}
+
+/// Every section, with the number of its entries.
+fn sizes(file: &v1::ClusterFile) -> [(FileSection, usize); 8] {
+    [
+        (FileSection::Settings, file.settings.len()),
+        (FileSection::Tenants, file.tenants.len()),
+        (FileSection::Topics, file.topics.len()),
+        (FileSection::Queues, file.queues.len()),
+        (FileSection::Users, file.users.len()),
+        (FileSection::Rights, file.rights.len()),
+        (FileSection::Bindings, file.bindings.len()),
+        (FileSection::Quotas, file.quotas.len()),
+    ]
+}
+
+/// Such as `topics`.
+pub fn section_name(section: FileSection) -> String {
+    let name = section.as_str_name().trim_start_matches("FILE_SECTION_");
+    name.to_ascii_lowercase()
+}
+
+pub(super) fn to_compare(request: &v1::CompareClusterRequest) -> Vec<Need<'static>> {
+    let all = request.file.iter().flat_map(sizes);
+    let listed = all.filter_map(|(section, size)| (size > 0).then_some(section));
+    let sections = btree::set(listed.chain(request.prune()));
+    sections.into_iter().flat_map(to_see).copied().collect()
+}
+
+/// A file, and the cluster that it is compared with.
+struct Comparison<'a> {
+    core: &'a Core,
+    context: &'a CallContext,
+    /// Without its file.
+    request: v1::CompareClusterRequest,
+    wanted: Wanted,
+    state: Arc<ControllerState>,
+}
+
+/// The differences of a subject, for two places in the order of the steps.
+#[derive(Default)]
+struct Ordered {
+    early: Vec<FileDifference>,
+    late: Vec<FileDifference>,
+}
+
+impl Files<'_> {
+    pub(super) async fn compare(
+        &self,
+        mut request: v1::CompareClusterRequest,
+        context: &CallContext,
+    ) -> Result<v1::CompareClusterResponse, Failure> {
+        let core = self.0;
+        core.node.check_not_stopping()?;
+        let file = request.file.take();
+        let file = file.ok_or_else(|| Failure::invalid("file", "is required"))?;
+        let limits = core.get_limits();
+        let max_batch_bytes = limits.max_topic_batch_bytes.max(limits.max_batch_bytes);
+        let comparison = Comparison {
+            core,
+            context,
+            request,
+            wanted: Wanted::check(&file, max_batch_bytes)?,
+            state: core.router.current_state(context).await?,
+        };
+        let access = comparison.of_access();
+        let settings = comparison.of_settings(&access.early).boxed().await;
+        let mut trial = ControllerState::clone(&comparison.state);
+        let tenants = comparison.of_tenants(&mut trial).boxed().await;
+        let topics = comparison.of_topics(&settings.early, trial).boxed();
+        let topics = topics.await?;
+        let queues = comparison.of_queues().boxed().await;
+        let in_order = [
+            // Defaults and limits, which new topics follow.
+            settings.early,
+            tenants,
+            topics.early,
+            // After their dead-letter topics.
+            queues,
+            // Users, denials, rights and quotas.
+            access.early,
+            // Deletions, for which the caller may need a right that goes next.
+            topics.late,
+            // Rights, users and denials that go.
+            access.late,
+            // The settings of logins, once users can log in.
+            settings.late,
+        ];
+        let mut differences = Vec::from_iter(in_order.into_iter().flatten());
+        for step in differences.iter_mut().filter_map(|one| one.step.as_mut()) {
+            let kind = step.kind.as_ref();
+            step.premise = kind.map_or(0, |kind| step::premise(kind, &comparison.state));
+        }
+        Ok(v1::CompareClusterResponse {
+            differences,
+            warnings: comparison.wanted.warnings,
+        })
+    }
+}
+
+impl Comparison<'_> {
+    fn prunes(&self, section: FileSection) -> bool {
+        self.request.prune.contains(&(section as i32))
+    }
+
+    fn may(&self, right: Right, resource: Resource<'_>) -> bool {
+        self.core.may(self.context, right, resource)
+    }
+
+    fn check(&self, needs: &[Need<'_>]) -> Result<(), Failure> {
+        self.core.node.access.check(self.context, needs)
+    }
+
+    fn caller(&self) -> Option<&str> {
+        self.context.principal()?.user()
+    }
+}
+
+/// A difference that has yet to get its step or its problem.
+struct Draft(FileDifference);
+
+impl Draft {
+    fn new(section: FileSection, name: &str, effect: FileEffect, details: Vec<String>) -> Self {
+        Self(FileDifference {
+            section: section.into(),
+            name: name.to_owned(),
+            effect: effect.into(),
+            details,
+            ..Default::default()
+        })
+    }
+
+    fn step(mut self, kind: Kind) -> FileDifference {
+        self.0.step = Some(v1::FileStep {
+            premise: 0,
+            kind: Some(kind),
+        });
+        self.0
+    }
+
+    /// The step, if its trial has passed.
+    fn tried(self, kind: Kind, trial: Result<(), Failure>) -> FileDifference {
+        match trial {
+            Ok(()) => self.step(kind),
+            Err(failure) => self.refused(failure),
+        }
+    }
+
+    /// The step, although its trial has failed, since earlier steps may remove the cause.
+    fn deferred(mut self, kind: Kind, failure: &Failure) -> FileDifference {
+        self.0.warnings.push(format!(
+            "this fails unless the changes before it remove the cause: {}",
+            failure.message
+        ));
+        self.step(kind)
+    }
+
+    fn refused(mut self, failure: Failure) -> FileDifference {
+        self.0.reason = failure.reason_name().to_owned();
+        self.withheld(failure.message)
+    }
+
+    fn withheld(mut self, problem: String) -> FileDifference {
+        self.0.problem = problem;
+        self.0
+    }
+
+    fn spared(mut self, problem: impl Into<String>) -> FileDifference {
+        self.0.spared = true;
+        self.withheld(problem.into())
+    }
+}
+
+/// An entry that is no difference.
+fn note(section: FileSection, name: &str, unlisted: Settings) -> FileDifference {
+    FileDifference {
+        section: section.into(),
+        name: name.to_owned(),
+        unlisted: unlisted.into_iter().collect(),
+        ..Default::default()
+    }
+}
+
+fn kind_of(difference: &FileDifference) -> Option<&Kind> {
+    difference.step.as_ref()?.kind.as_ref()
+}
+
+/// A line for each value that differs.
+fn changed_values(before: &Settings, after: &Settings) -> Vec<String> {
+    let names = btree::set(before.keys().chain(after.keys()));
+    let lines = names.into_iter().filter_map(|name| {
+        Some(match (before.get(name), after.get(name)) {
+            (old, new) if old == new => return None,
+            (Some(old), Some(new)) => format!("{name}: {old} → {new}"),
+            (Some(old), None) => format!("{name}: {old} → not set"),
+            (None, new) => format!("{name}: {}", new?),
+        })
+    });
+    lines.collect()
+}

@@ -18,7 +18,7 @@ use std::time::Duration;
 )]
 #[command(
     after_help = "Exit status: 0 all done, 1 failed, 2 usage, 3 not found, 4 unavailable, unhealthy or timed out, \
-    5 verification found a fault, 130 interrupted, 143 terminated by SIGTERM or SIGHUP."
+    5 verification found a fault, 6 `apply --dry-run` found a difference, 130 interrupted, 143 terminated by SIGTERM or SIGHUP."
 )]
 pub struct Cli {
     #[command(flatten)]
@@ -116,6 +116,10 @@ pub enum Command {
     /// Grant, revoke and list rights
     #[command(subcommand)]
     Acl(super::acl::AclCommand),
+    /// Write the cluster's settings, tenants, topics, queue settings, users, rights and quotas as YAML or JSON, without secrets
+    Export(super::cluster_file::ExportArgs),
+    /// Show how the cluster differs from such a file, and make it match
+    Apply(super::cluster_file::apply::ApplyArgs),
     /// Copy topics from Kafka or another Imprint with the same offsets, and switch over to them
     #[command(subcommand)]
     Mirror(super::mirror::MirrorCommand),

@@ -23,6 +23,8 @@ pub enum ExitStatus {
     Unavailable = 4,
     /// Verification found a fault.
     Fault = 5,
+    /// A dry run found that the cluster differs from a file.
+    Differs = 6,
     /// Ctrl-C.
     Interrupted = 130,
     /// Asked to terminate.
@@ -87,6 +89,8 @@ pub enum CliError {
     /// A health check found this many problems.
     #[error("the cluster is unhealthy: {0} problem(s)")]
     Unhealthy(usize),
+    #[error("the cluster differs from the file: {0} change(s)")]
+    Differs(usize),
     /// A server ended a stream.
     #[error("{message}")]
     Stream { message: String, status: ExitStatus },
@@ -180,6 +184,7 @@ impl CliError {
             }
             CliError::Dropped(..) | CliError::Kept(..) | CliError::Trimmed(_) => ExitStatus::Failed,
             CliError::Fault(_) => ExitStatus::Fault,
+            CliError::Differs(_) => ExitStatus::Differs,
             CliError::Refused { reason, .. } => status_of_reason(reason),
             CliError::Several { status, .. } | CliError::Stream { status, .. } => *status,
             CliError::Interrupted => ExitStatus::Interrupted,

@@ -25,6 +25,7 @@ mod backup;
 mod bench;
 mod bindings;
 mod cluster;
+mod cluster_file;
 mod confirm;
 mod connection;
 mod consume;
@@ -174,6 +175,8 @@ async fn quick(context: &Context, command: Command) -> Result<(), CliError> {
         Command::Leader(command) => leader::run(context, command).await,
         Command::User(command) => user::run(context, command).await,
         Command::Acl(command) => acl::run(context, command).await,
+        Command::Export(args) => cluster_file::export(context, args).await,
+        Command::Apply(args) => Box::pin(cluster_file::apply::run(context, args)).await,
         Command::Mirror(command) => Box::pin(mirror::run(context, command)).await,
         Command::Schema(command) => Box::pin(schema::run(context, command)).await,
         Command::Backup(args) => Box::pin(backup::run(context, args)).await,

@@ -118,7 +118,7 @@ impl NewPassword {
     }
 }
 
-fn read_password(path: &Path) -> io::Result<String> {
+pub(super) fn read_password(path: &Path) -> io::Result<String> {
     let text = match path.to_str() {
         Some("-") => text_file::read(io::stdin(), MAX_FILE_BYTES),
         _ => text_file::read(File::open(path)?, MAX_FILE_BYTES),
@@ -139,7 +139,7 @@ fn prompt() -> Result<String, CliError> {
     }
 }
 
-fn quota(text: &str) -> Result<u64, String> {
+pub(super) fn quota(text: &str) -> Result<u64, String> {
     if text.eq_ignore_ascii_case("none") {
         return Ok(0);
     }

@@ -2,7 +2,6 @@
 
 mod apply;
 mod compact;
-mod config_value;
 pub(super) mod describe;
 mod give_up;
 mod options;

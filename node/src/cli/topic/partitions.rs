@@ -55,7 +55,7 @@ pub async fn run(context: &Context, args: AddPartitionsArgs) -> Result<(), CliEr
     })
 }
 
-pub(super) async fn grow(
+async fn grow(
     context: &Context,
     name: &str,
     total: u32,

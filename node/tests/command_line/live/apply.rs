@@ -129,7 +129,7 @@ fn a_mistake_in_a_file_changes_nothing() {
         assert!(!stderr(&output).contains('\u{1b}'));
     }
     let twice = r#"[{"name": "a", "config": {"retention.ms": "7d", "retention.ms": "1s"}}]"#;
-    assert_reports(&live.run("topic apply -", twice), 2, "is set twice");
+    assert_reports(&live.run("topic apply -", twice), 2, "duplicate");
     assert_eq!(live.json("topic list"), json!([]));
 }
 
@@ -247,9 +247,9 @@ fn a_file_means_the_same_in_every_encoding() {
             ]
         );
     }
-    for yaml in ["- name: a\n", "# topics\ntopics:\n", "[{name: a}]"] {
+    for yaml in ["- name: a\n", "# topics\n[{name: a}]"] {
         std::fs::write(&file, yaml).unwrap();
-        assert_reports(&live.run(&apply, ""), 2, "JSON is expected");
+        assert_eq!(live.ok(&apply), "dry run: topic a: created\n");
         let import = format!("mirror access import {}", file.path().display());
         assert_reports(&live.run(&import, ""), 2, "JSON is expected");
     }

@@ -16,6 +16,7 @@ settings: {limits.max_connections: 1000000, kafka: {auto_create_topics: true}, a
 env: [{name: TZ, value: UTC}]
 secrets: [bucket]
 schemaRegistry: true
+clusterFile: {tenants: [{prefix: team-, max_bytes: 500GiB}]}
 storage: {className: fast}
 nodeSelector: {pool: log}
 tolerations: [{key: log, operator: Exists}]
@@ -70,6 +71,9 @@ check "a topic's large number stays whole" prints '{\"retention.ms\":31536000000
   render --set-json 'topics=[{"name": "a", "config": {"retention.ms": 31536000000}}]'
 check "the topics' job keeps its log" lacks hook-succeeded all -s templates/topics.yaml
 check "the topics' job logs in with TLS" prints IMPRINT_CLIENT_CA all -s templates/topics.yaml
+check "without a cluster's file there is no job for it" lacks imprint-file render
+check "a job applies the cluster's file" prints /file/cluster.json all -s templates/cluster-file.yaml
+check "that file's sections are checked" fails_with tenats render --set 'clusterFile.tenats[0].prefix=a'
 check "the backup's pod has the nodes' labels" prints 'team: log' all -s templates/backup.yaml
 check "and their annotations" prints 'annotations: {"team":"log"}' all -s templates/backup.yaml
 check "and their service account" prints 'serviceAccountName: log-imprint' all -s templates/backup.yaml

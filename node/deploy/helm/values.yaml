@@ -87,6 +87,11 @@ auth:
 #   - {name: orders, partitions: 6, replicas: 3, config: {retention.ms: 7d, protected: true}}
 topics: []
 
+# Sections of docs/cluster-file.md, which `imprint apply` adds and changes. It removes nothing. Users with a password belong in `auth.users`.
+#   tenants: [{prefix: billing-, max_bytes: 500GiB}]
+#   quotas: [{user: billing, write: 10MiB}]
+clusterFile: {}
+
 # Serves the schema registry on port 8081 of the Service.
 schemaRegistry: false
 

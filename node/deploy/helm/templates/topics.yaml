@@ -17,5 +17,5 @@ data:
 {{- $volume := dict "name" "topics" "configMap" (dict "name" (print (include "imprint.name" $) "-topics")) }}
 {{- $container := dict "args" (list "topic" "apply" "/topics/topics.json" "--timeout" "5m") }}
 {{- /* It is last, so that a change that it withholds does not hold up the users. */}}
-{{ include "imprint.hook" (dict "root" $ "name" "topics" "hooks" "post-install,post-upgrade" "weight" 1 "keepSeconds" 604800 "volumes" (list $volume) "container" $container) }}
+{{ include "imprint.hook" (dict "root" $ "name" "topics" "hooks" "post-install,post-upgrade" "weight" 2 "keepSeconds" 604800 "volumes" (list $volume) "container" $container) }}
 {{- end }}

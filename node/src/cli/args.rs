@@ -116,6 +116,9 @@ pub enum Command {
     /// Grant, revoke and list rights
     #[command(subcommand)]
     Acl(super::acl::AclCommand),
+    /// Limit the size, partitions and settings of the topics with a prefix
+    #[command(subcommand)]
+    Tenant(super::tenant::TenantCommand),
     /// Write the cluster's settings, tenants, topics, queue settings, users, rights and quotas as YAML or JSON, without secrets
     Export(super::cluster_file::ExportArgs),
     /// Show how the cluster differs from such a file, and make it match

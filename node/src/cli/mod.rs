@@ -57,6 +57,7 @@ mod roster;
 mod schema;
 mod support_bundle;
 mod template;
+mod tenant;
 mod time;
 mod tls;
 mod topic;
@@ -175,6 +176,7 @@ async fn quick(context: &Context, command: Command) -> Result<(), CliError> {
         Command::Leader(command) => leader::run(context, command).await,
         Command::User(command) => user::run(context, command).await,
         Command::Acl(command) => acl::run(context, command).await,
+        Command::Tenant(command) => tenant::run(context, command).await,
         Command::Export(args) => cluster_file::export(context, args).await,
         Command::Apply(args) => Box::pin(cluster_file::apply::run(context, args)).await,
         Command::Mirror(command) => Box::pin(mirror::run(context, command)).await,

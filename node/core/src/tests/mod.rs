@@ -7,6 +7,7 @@ mod producers;
 mod pruning;
 mod retention;
 mod streams;
+mod tenants;
 mod topics;
 mod trims;
 

@@ -109,7 +109,8 @@ impl Comparison<'_> {
         let Some(topic) = found.filter(|_| self.may(Right::Describe, Resource::Topic(name))) else {
             return vec![self.creation(listed).boxed().await];
         };
-        let prunes = self.prunes(FileSection::Topics);
+        let is_mirror = self.state.sections.mirrors.unpromoted(topic).is_some();
+        let prunes = self.prunes(FileSection::Topics) && !is_mirror;
         let Compared {
             change,
             protection,

@@ -146,6 +146,8 @@ features! {
     CLUSTER_SETTINGS = "cluster-settings", 9, always, "logins, limits and defaults are settings of the cluster, which a command can change";
     /// The controller records erasures, and every node confirms them.
     KEY_ERASURE = "key-erasure", 9, always, "a key's values can be erased from a compacted topic, with proof from every node";
+    /// The controller marks a topic before it deletes it as empty, and a write removes the mark.
+    TOPIC_PRUNING = "topic-pruning", 9, always, "a file can remove a topic that is empty, without losing a write that races";
     /// A user's old password can stay valid for a while.
     PASSWORD_ROTATION = "password-rotation", 9, always, "an old password can stay valid for a while beside the new one";
     /// A state machine skips ids after a cut of its log, and a gap can abort the transactions that are open across it.

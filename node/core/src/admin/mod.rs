@@ -14,6 +14,7 @@ mod kafka_counts;
 pub(crate) mod objects;
 mod partitions;
 mod polled;
+mod pruning;
 mod sizes;
 mod tenant_usage;
 mod tenants;

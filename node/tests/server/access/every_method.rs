@@ -48,6 +48,8 @@ fn rule(service: &str, method: &str) -> Option<&'static [Need]> {
         ("Backup", "PauseCompaction" | "GetCheckpoint" | "ExportOffsets") => &[(Backup, Cluster)],
         ("Tenant", "ListTenants") => &[(Describe, Cluster)],
         ("Tenant", "SetTenant" | "DeleteTenant") => &[(Admin, Cluster)],
+        // A sample file has users, and a sample step deletes one.
+        ("ClusterFile", _) => &[(Admin, Cluster)],
         // Of a sample's changes the last counts, which deletes a user.
         ("Plan", "Review" | "Confirm") => &[(Admin, Cluster)],
         ("Admin", "SetFeature" | "ReplaceVolume") | ("Access" | "Backup" | "Member" | "Mirror" | "Operations", _) => &[(Admin, Cluster)],

@@ -8,6 +8,7 @@ import { call, Remote, setAuthorization } from "./api.js";
 import { h, mount, visible } from "./dom.js";
 import { History } from "./history.js";
 import { accessPage } from "./pages/access.js";
+import { clientsPage } from "./pages/clients.js";
 import { groupPage } from "./pages/group.js";
 import { groupsPage } from "./pages/groups.js";
 import { messagesPage } from "./pages/messages.js";
@@ -28,6 +29,7 @@ const SECTIONS = {
   Overview: route(),
   Topics: route("topics"),
   "Consumer groups": route("groups"),
+  Clients: route("clients"),
   Schemas: route("schemas"),
   Transactions: route("transactions"),
   Mirrors: route("mirrors"),
@@ -121,6 +123,7 @@ function pageAt([section, name, tab], query, context) {
   if (section === "topics" && tab === "settings") return [name, topicSettingsPage(context, name)];
   if (section === "topics") return name ? [name, topicPage(context, name)] : ["Topics", topicsPage(context)];
   if (section === "groups") return name ? [name, groupPage(context, name)] : ["Consumer groups", groupsPage(context)];
+  if (section === "clients") return ["Clients", clientsPage(context, name, query.get("topic"))];
   if (section === "schemas") return name ? [name, subjectPage(context, name, query)] : ["Schemas", schemasPage(context)];
   if (section === "transactions")
     return name ? [name, transactionPage(context, name)] : ["Transactions", transactionsPage(context, query.get("topic"))];

@@ -20,6 +20,7 @@ export interface Responses {
   transactions: { transactions: Transaction[]; next: string };
   transaction: Transaction;
   mirrors: Link[];
+  clients: Clients;
   access: Access;
   /** The hash is empty if there is nothing to tell by. */
   "key-hash": { key_hash: string; partitions: number; key_subject?: string; value_subject?: string };
@@ -461,4 +462,46 @@ export interface Schema {
   id: number;
   text: string;
   references: { name: string; subject: string; version: number }[];
+}
+
+export interface Clients {
+  rows: ClientRow[];
+  omitted_rows: number;
+  total: Record<keyof ClientUsage, Figure>;
+  /** The counts are those of this time; with 0, since each connection began. */
+  window_ms: number;
+  unanswered: { node: number; reason: string; message: string }[];
+}
+
+export interface ClientUsage {
+  connections: number;
+  opened: number;
+  requests: number;
+  errors: number;
+  failed_logins: number;
+  throttled: number;
+  bytes_in: number;
+  bytes_out: number;
+  produced_bytes: number;
+  consumed_bytes: number;
+}
+
+/** What a row sums over is null. */
+export interface ClientRow extends ClientUsage {
+  node: number | null;
+  protocol: string | null;
+  user: string | null;
+  /** The name of a login that failed. */
+  claimed_user: string | null;
+  address: string | null;
+  client_id: string | null;
+  software: string | null;
+  topic: string | null;
+  ended: boolean;
+  age_ms: number;
+  idle_ms: number;
+  topics_written: string[];
+  topics_read: string[];
+  groups: string[];
+  has_more_names: boolean;
 }

@@ -6,6 +6,7 @@
 )]
 
 pub mod access;
+pub mod clients;
 pub mod config;
 pub mod failure;
 pub mod file_limit;

@@ -7,6 +7,7 @@
 
 use crate::{
     access::{Login, Principal},
+    clients::Event,
     config::DEFAULT_LISTENER,
     failure::{Failure, Reason},
     permits::Budget,
@@ -118,6 +119,13 @@ impl CallContext {
     /// The client that made the call; `None` for the node itself.
     pub fn principal(&self) -> Option<&Principal> {
         self.identity.principal()
+    }
+
+    /// Counts an event for the client, if it is connected to this node.
+    pub fn note(&self, event: Event<'_>) {
+        if let Some(client) = self.principal() {
+            client.note(event);
+        }
     }
 
     /// Readers take turns by this number.

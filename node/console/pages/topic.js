@@ -24,6 +24,7 @@ import {
   route,
   stats,
 } from "../widgets.js";
+import { topicClients } from "./clients.js";
 import { produceAction } from "./produce.js";
 
 /** With more partitions, the map's cells are small and have no numbers. */
@@ -77,6 +78,7 @@ export function topicPage(context, name) {
   const topic = new Remote(() => call("topic", { name }, signal)).follow(signal);
   const verification = new Remote(async () => verdict(await call("verify", { name }, signal)));
   const [partitions, moves, tiers] = [partitionTable(name), moveTable(), tierTable()];
+  const clients = topicClients(context, name);
   const traffic = { Produced: `bytes_in topic ${name}`, Consumed: `bytes_out topic ${name}` };
 
   /** @param {Topic} data */
@@ -109,6 +111,7 @@ export function topicPage(context, name) {
       isTiered && tierCard(figure(data.remote_bytes, size), rows, tiers),
       moving.size > 0 && card("Moves", null, moves.view(data.moves)),
       h("div.pair", {}, chart("Throughput", history, traffic, rate), details(data, groups)),
+      clients(),
       card("Partitions", partitions.search("Filter by number or status"), partitions.view(rows)),
     ];
   }

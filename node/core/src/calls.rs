@@ -191,6 +191,13 @@ macro_rules! with_calls {
                     { admin.verify_objects, needs [(Alter, Topic(&r.topic))], audit whole(r), waits LONG }
             }
 
+            ClientService {
+                list_clients(ListClientsRequest) -> ListClientsResponse
+                    { operations.list_clients, needs with_filter(OBSERVER, r.filter.as_ref()), waits millis(r.window_ms) }
+                disconnect_clients(DisconnectClientsRequest) -> DisconnectClientsResponse
+                    { operations.disconnect_clients, needs with_filter(OPERATOR, r.filter.as_ref()), audit whole(r) }
+            }
+
             MemberService {
                 list_members(ListMembersRequest) -> ListMembersResponse { membership.list_members, needs OBSERVER }
                 add_member(AddMemberRequest) -> AddMemberResponse { membership.add_member, needs OPERATOR, audit whole(r) }

@@ -12,8 +12,8 @@ pub mod node;
 pub mod serve;
 
 use imprint_node_base::{
-    access, config, failure, file_limit, logging, metrics, oidc, permits, request, support, tls,
-    turns, version,
+    access, clients, config, failure, file_limit, logging, metrics, oidc, permits, request,
+    support, tls, turns, version,
 };
 use imprint_node_state::{
     backend, cluster_time, consumer_groups, controller, disk_space, formation, forward, queues,

@@ -2,11 +2,12 @@
 //!
 //! Each connection is *claimed* for a holder: its user where logins are required, else its address. No holder gets more than three
 //! quarters, and the last few places are for administrators. A connection without a holder gives way to a new one, so an administrator
-//! can always log in.
+//! can always log in. `limits.user_connections` and `limits.address_connections` give single users and addresses less.
 
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
+    net::IpAddr,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -29,6 +30,7 @@ struct Open {
     unclaimed: BTreeMap<u64, (Instant, CancellationToken)>,
     claimed: usize,
     by_holder: BTreeMap<String, usize>,
+    by_address: BTreeMap<IpAddr, usize>,
 }
 
 /// One connection's place, until it is dropped.
@@ -36,6 +38,7 @@ pub struct Place {
     connections: Arc<Connections>,
     number: u64,
     holder: OnceLock<String>,
+    address: OnceLock<IpAddr>,
     /// The connection must close.
     pub evicted: CancellationToken,
 }
@@ -74,6 +77,7 @@ impl Connections {
             connections: Arc::clone(self),
             number,
             holder: OnceLock::new(),
+            address: OnceLock::new(),
             evicted,
         }))
     }
@@ -84,8 +88,22 @@ impl Place {
         self.holder.get().is_some()
     }
 
-    /// `holder` is as in a sentence. The first claim that succeeds holds.
-    pub fn claim(&self, holder: String, is_admin: bool) -> Result<(), String> {
+    /// Counts the connection against its address, unless that has `most` already. Called once.
+    pub fn count_at(&self, address: IpAddr, most: Option<usize>) -> Result<(), String> {
+        let mut open = self.connections.open.lock();
+        let count = open.by_address.get(&address).copied().unwrap_or(0);
+        if let Some(most) = most.filter(|most| count >= *most) {
+            return Err(format!(
+                "address {address} may have {most} connections (limits.address_connections)"
+            ));
+        }
+        open.by_address.insert(address, count + 1);
+        self.address.get_or_init(|| address);
+        Ok(())
+    }
+
+    /// `holder` is as in a sentence, and `most` is its own limit. The first claim that succeeds holds.
+    pub fn claim(&self, holder: String, is_admin: bool, most: Option<usize>) -> Result<(), String> {
         let (all, limit) = (&self.connections, self.connections.limit);
         let mut open = all.open.lock();
         if self.is_claimed() {
@@ -96,11 +114,13 @@ impl Place {
         } else {
             MAX_RESERVE.min(limit / 16)
         };
-        if open
-            .by_holder
-            .get(&holder)
-            .is_some_and(|count| *count >= all.share())
-        {
+        let count = open.by_holder.get(&holder).copied().unwrap_or(0);
+        if let Some(most) = most.filter(|most| !is_admin && count >= *most) {
+            return Err(format!(
+                "{holder} may have {most} connections to a node (limits.user_connections)"
+            ));
+        }
+        if count >= all.share() {
             return Err(format!(
                 "{holder} has {} connections, its share of limits.max_connections ({limit})",
                 all.share()
@@ -122,14 +142,20 @@ impl Drop for Place {
     fn drop(&mut self) {
         let mut open = self.connections.open.lock();
         open.unclaimed.remove(&self.number);
-        let Some(holder) = self.holder.get() else {
-            return;
-        };
-        open.claimed -= 1;
-        match open.by_holder.get_mut(holder) {
-            Some(count) if *count > 1 => *count -= 1,
-            _ => _ = open.by_holder.remove(holder),
+        if let Some(address) = self.address.get() {
+            release(&mut open.by_address, address);
         }
+        if let Some(holder) = self.holder.get() {
+            open.claimed -= 1;
+            release(&mut open.by_holder, holder);
+        }
+    }
+}
+
+fn release<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K) {
+    match counts.get_mut(key) {
+        Some(count) if *count > 1 => *count -= 1,
+        _ => _ = counts.remove(key),
     }
 }
 
@@ -143,7 +169,7 @@ mod tests {
         let fill = |holder: &str| {
             let claimed = || {
                 all.admit()
-                    .filter(|it| it.claim(holder.into(), false).is_ok())
+                    .filter(|it| it.claim(holder.into(), false, None).is_ok())
             };
             Vec::from_iter(std::iter::from_fn(claimed))
         };
@@ -153,9 +179,9 @@ mod tests {
         assert_eq!(anonymous.len(), 4);
         tokio::time::sleep(GRACE).await;
         let admin = all.admit().unwrap();
-        admin.claim("admin".into(), true).unwrap();
+        admin.claim("admin".into(), true, Some(0)).unwrap();
         assert!(anonymous[0].evicted.is_cancelled() && !anonymous[1].evicted.is_cancelled());
-        assert!(anonymous[0].claim("admin".into(), true).is_err());
+        assert!(anonymous[0].claim("admin".into(), true, None).is_err());
         drop((first, anonymous));
         assert_eq!(all.largest(), Some(("b".into(), 12)));
         assert_eq!(fill("c").len(), 47);

@@ -4,6 +4,7 @@ use super::{
     bindings::{MAX_PRINCIPAL_BYTES, Requester},
     connections::Place,
 };
+use crate::clients::{Connection, Event};
 use bytes::Bytes;
 use imprint_raft::seams::Session;
 use parking_lot::Mutex;
@@ -77,10 +78,11 @@ impl Principal {
     }
 
     /// A client that has connected and not authenticated.
-    pub fn connected(address: SocketAddr, session: Session) -> Self {
+    pub fn connected(address: SocketAddr, session: Session, connection: Arc<Connection>) -> Self {
         let origin = Origin {
             address,
             session,
+            connection,
             verified: Mutex::default(),
             place: OnceLock::new(),
         };
@@ -129,6 +131,18 @@ impl Principal {
         self.origin.as_ref().map(|origin| origin.address)
     }
 
+    /// `None` for a forwarded request.
+    pub fn connection(&self) -> Option<&Arc<Connection>> {
+        self.origin.as_ref().map(|origin| &origin.connection)
+    }
+
+    /// Counts an event for the client, if it is connected to this node.
+    pub fn note(&self, event: Event<'_>) {
+        if let Some(connection) = self.connection() {
+            connection.note(self.user(), event);
+        }
+    }
+
     /// The name in the connection's verified client certificate; empty if that names no user.
     pub fn certificate(&self) -> Option<&str> {
         self.origin.as_ref()?.session.client_name()
@@ -148,6 +162,7 @@ const REMEMBERED: usize = 16;
 pub struct Origin {
     address: SocketAddr,
     session: Session,
+    connection: Arc<Connection>,
     /// Fingerprints of the passwords verified on it, since gRPC sends the password with every call.
     verified: Mutex<Vec<[u8; 32]>>,
     /// Unset on the HTTP port, which has a limit of its own.

@@ -127,7 +127,7 @@ pub fn check_shared(key: &Key, text: &str) -> Result<String, String> {
     Ok(key.canonical(text))
 }
 
-/// The lists of users. Kafka's `super.users` syntax would be one name that nobody has.
+/// The lists of users and addresses. Kafka's `super.users` syntax would be one name that nobody has.
 fn check_names(path: &str, list: &str) -> Result<(), String> {
     let is_kafkas = |name: &str| name.contains(';') || name.starts_with("User:");
     if path == keys::AUTH_ADMINS.path && keys::items(list).any(is_kafkas) {
@@ -140,7 +140,7 @@ fn check_names(path: &str, list: &str) -> Result<(), String> {
     if path == keys::AUTH_OIDC_USERS.path && keys::items(list).any(is_unmatchable) {
         return Err("needs the claim's values without oidc:, each with at most one *".to_owned());
     }
-    Ok(())
+    super::connection_limits::check(path, list)
 }
 
 struct Reader<'a> {
@@ -275,7 +275,12 @@ impl Reader<'_> {
     }
 
     fn users(&mut self) {
-        for key in [keys::AUTH_ADMINS, keys::AUTH_OIDC_USERS] {
+        for key in [
+            keys::AUTH_ADMINS,
+            keys::AUTH_OIDC_USERS,
+            keys::LIMITS_USER_CONNECTIONS,
+            keys::LIMITS_ADDRESS_CONNECTIONS,
+        ] {
             if let Err(problem) = check_names(key.path, &self.get(key).unwrap_or_default()) {
                 self.refuse(key.path, problem);
             }

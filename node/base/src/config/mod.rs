@@ -7,6 +7,7 @@
 
 mod args;
 mod check;
+pub mod connection_limits;
 mod exposure;
 mod kafka;
 pub mod keys;

@@ -3,25 +3,33 @@
 use super::{Access, rules::OPERATOR};
 use imprint_node_base::{
     access::{Login, Principal, connections::Place},
+    clients::{Event, GRPC},
+    config::{connection_limits, keys},
     failure::{Failure, Reason},
 };
 use std::{net::IpAddr, sync::Arc};
 
 impl Access {
     /// A place for a new connection, or the reason why there is none. Without logins, the administrator is whoever is on this machine.
-    pub fn admit_connection(&self, from: IpAddr) -> Result<Arc<Place>, String> {
+    pub fn admit_connection(&self, from: IpAddr, protocol: &str) -> Result<Arc<Place>, String> {
         let place = self
             .connections
             .admit()
             .ok_or("limits.max_connections is reached")?;
+        let from = from.to_canonical();
+        // A limit can always be lifted from a node's own machine.
+        let is_exempt = protocol == GRPC && from.is_loopback();
+        let limits = self.settings.get(keys::LIMITS_ADDRESS_CONNECTIONS);
+        let most = limits.and_then(|list| connection_limits::of_address(&list, from));
+        place.count_at(from, most.filter(|_| !is_exempt))?;
         if !self.is_required() {
-            let from = from.to_canonical();
-            place.claim(format!("address {from}"), from.is_loopback())?;
+            place.claim(format!("address {from}"), from.is_loopback(), None)?;
         }
         Ok(place)
     }
 
     pub fn claim_connection(&self, client: &Principal, login: &Login) -> Result<(), Failure> {
+        client.note(Event::Login(&login.user));
         let place = client
             .origin
             .as_ref()
@@ -32,7 +40,9 @@ impl Access {
         let is_admin = self
             .decide(&client.with_login(login.clone()), &OPERATOR)
             .is_ok();
-        let claimed = place.claim(format!("user {:?}", login.user), is_admin);
+        let limits = self.settings.get(keys::LIMITS_USER_CONNECTIONS);
+        let most = limits.and_then(|list| connection_limits::of_user(&list, &login.user));
+        let claimed = place.claim(format!("user {:?}", login.user), is_admin, most);
         claimed.map_err(|problem| {
             self.audit.count_refusal("connections");
             Failure::new(Reason::OverloadedCalls, problem)

@@ -31,6 +31,7 @@ use imprint_node_base::{
         policy::Policy,
         users::{Users, is_sso},
     },
+    clients::{Clients, Event},
     config::Settings,
     failure::{Failure, Reason, Subreason},
     oidc::Provider,
@@ -49,6 +50,9 @@ pub struct Access {
     setup: setup::Setup,
     cluster: Arc<dyn ClusterView>,
     pub connections: Arc<Connections>,
+    pub clients: Arc<Clients>,
+    /// They follow the cluster's.
+    settings: Settings,
     controller: watch::Receiver<Arc<ControllerState>>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) passwords: passwords::Passwords,
@@ -64,6 +68,8 @@ impl Access {
             setup: setup::Setup::new(settings),
             cluster: Arc::clone(&parts.cluster),
             connections: Connections::new(parts.limits.max_connections),
+            clients: Arc::default(),
+            settings: settings.clone(),
             controller: parts.controller.clone(),
             clock: Arc::clone(&parts.clock),
             passwords: passwords::Passwords::new(),
@@ -102,7 +108,14 @@ impl Access {
         }
         self.check_settings_known(principal, needs)?;
         self.decide(principal, needs)
-            .map_err(|failure| self.audit.refused(principal, failure))
+            .map_err(|failure| self.audit.refused(principal, failure))?;
+        // Every request of a consumer or a worker needs this right, in either protocol.
+        for need in needs {
+            if let (Right::Read, Resource::Group(group)) = *need {
+                principal.note(Event::Group(group));
+            }
+        }
+        Ok(())
     }
 
     /// Logs a failure that is a refusal for lack of rights, and returns it.

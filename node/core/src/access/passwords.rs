@@ -8,6 +8,7 @@ use imprint_node_base::{
         rate::FailedLogins,
         users::{UserRecord, Users},
     },
+    clients::Event,
     failure::{Failure, Subreason},
     oidc::Verified,
 };
@@ -27,6 +28,8 @@ use tokio::{
 
 /// Passwords that are hashed at a time, so that logins cannot take all cores.
 const HASHERS: usize = 2;
+/// Stands for a name that no user has, or for none.
+const UNKNOWN_USER: &str = "(unknown)";
 const LIMITED_RETRY_AFTER: Duration = Duration::from_millis(250);
 
 /// The state that password checks share.
@@ -143,8 +146,26 @@ impl Access {
 
     /// Logs a failed login and returns its failure.
     pub fn refuse_login(&self, client: &Principal, message: &str) -> Failure {
-        self.audit
-            .refused(client, Subreason::Unauthenticated.failure(message))
+        self.refuse_login_as(client, None, Subreason::Unauthenticated.failure(message))
+    }
+
+    /// The same for a client that may have named a user.
+    pub(crate) fn refuse_login_as(
+        &self,
+        client: &Principal,
+        user: Option<&str>,
+        failure: Failure,
+    ) -> Failure {
+        self.count_failed_login(client, user);
+        self.audit.refused(client, failure)
+    }
+
+    /// Returns the name if a user has it. Any other may be a password that was typed into the wrong field.
+    fn count_failed_login<'a>(&self, client: &Principal, user: Option<&'a str>) -> Option<&'a str> {
+        let known =
+            user.filter(|user| self.is_superuser(user) || self.users().by_name.contains_key(*user));
+        client.note(Event::FailedLogin(known.unwrap_or(UNKNOWN_USER)));
+        known
     }
 
     pub(crate) fn check_login_rate(&self, client: &Principal, user: &str) -> Result<(), Failure> {
@@ -180,10 +201,9 @@ impl Access {
             origin.forget_passwords();
         }
         let message = &failure.message;
-        // An unknown name may be a password that was typed into the wrong field.
-        let detail = match self.is_superuser(user) || self.users().by_name.contains_key(user) {
-            true => format!("login as {user:?}: {message}"),
-            false => format!("login as an unknown user: {message}"),
+        let detail = match self.count_failed_login(client, Some(user)) {
+            Some(user) => format!("login as {user:?}: {message}"),
+            None => format!("login as an unknown user: {message}"),
         };
         self.audit.refused_with(client, &failure, &detail);
         failure

@@ -6,6 +6,7 @@ use imprint_node_base::{
         rate::{Bucket, Rate},
         users::{DEFAULT_USER, MAX_USERS},
     },
+    clients::Event,
     failure::{Failure, Subreason},
     request::CallContext,
 };
@@ -54,10 +55,16 @@ impl Access {
         });
     }
 
+    /// Charges the read quota, and counts the caller among the topic's readers.
+    pub(crate) fn charge_read(&self, context: &CallContext, topic_id: u64, bytes: u64) {
+        self.charge(context, Direction::Read, bytes);
+        context.note(Event::Consumed { topic_id, bytes });
+    }
+
     /// Waits until the caller is within the quota, which may change meanwhile. Safe to cancel.
     pub async fn wait_for_quota(&self, context: &CallContext, direction: Direction) {
         if self.quota_delay(context, direction).is_some() {
-            self.audit.metrics.refused("quota");
+            self.count_throttled(context);
         }
         while let Some(delay) = self.quota_delay(context, direction) {
             tokio::time::sleep(delay.min(RECHECK_EVERY)).await;
@@ -77,13 +84,18 @@ impl Access {
             self.charge(context, Direction::Write, bytes);
             return Ok(());
         };
-        self.audit.metrics.refused("quota");
+        self.count_throttled(context);
         let quota = self.quota(context, Direction::Write).unwrap_or_default();
         let message = format!("the user's write quota of {quota} bytes per second is used up");
         Err(Failure {
             retry_after: Some(delay),
             ..Subreason::QuotaExceeded.failure(message)
         })
+    }
+
+    fn count_throttled(&self, context: &CallContext) {
+        self.audit.metrics.refused("quota");
+        context.note(Event::Throttled);
     }
 
     fn with_bucket<T>(

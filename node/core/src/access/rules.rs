@@ -167,6 +167,19 @@ pub(crate) fn to_commit_offsets(request: &v1::CommitTransactionOffsetsRequest) -
     needs
 }
 
+/// A filter shows who uses its topic and its group.
+pub(crate) fn with_filter<'a>(
+    [on_cluster]: [Need<'static>; 1],
+    filter: Option<&'a v1::ClientFilter>,
+) -> Vec<Need<'a>> {
+    let mut needs: Vec<Need<'a>> = vec![on_cluster];
+    if let Some(filter) = filter {
+        needs.extend(filter.topic.as_deref().map(|name| (Describe, Topic(name))));
+        needs.extend(filter.group.as_deref().map(|name| (Describe, Group(name))));
+    }
+    needs
+}
+
 /// The handlers refuse a request without a worker.
 pub(crate) fn to_work(worker: Option<&v1::QueueWorker>) -> Vec<Need<'_>> {
     worker.map_or(Vec::new(), |worker| {

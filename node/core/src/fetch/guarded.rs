@@ -4,7 +4,7 @@
 
 use super::{Fetch, poll::Polled};
 use crate::access::{Direction, rules::to_poll};
-use imprint_node_base::{failure::Failure, request::CallContext};
+use imprint_node_base::{clients::Event, failure::Failure, request::CallContext};
 use imprint_proto::v1;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -31,6 +31,10 @@ impl Fetch {
             failure = access.revoked(context, &needs) => return Err(failure),
         };
         access.check(context, &needs)?;
+        if let Some(read) = self.node.controller().topics.get(&topic) {
+            let (topic_id, bytes) = (read.topic_id, polled.bytes());
+            context.note(Event::Consumed { topic_id, bytes });
+        }
         Ok(polled)
     }
 

@@ -16,7 +16,7 @@ use super::{
     poll::{PolledBatches, checked_staleness, epochs},
     stored::byte_count,
 };
-use crate::{Found, Hosted, access::Direction};
+use crate::{Found, Hosted};
 use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use imprint_node_base::{
     access::{Resource, Right},
@@ -169,9 +169,10 @@ impl MultiRead<'_> {
     pub fn finish<S: Sink>(self, cursors: &mut [&mut Cursor<S>], context: &CallContext) {
         let access = &self.fetch.node.access;
         for cursor in cursors.iter_mut().filter(|cursor| cursor.failure.is_none()) {
+            let topic_id = cursor.hosted.found.topic.topic_id;
             let topic = Resource::Topic(&cursor.hosted.found.topic.name);
             match access.check(context, &[(Right::Read, topic)]) {
-                Ok(()) => access.charge(context, Direction::Read, cursor.sink.bytes() as u64),
+                Ok(()) => access.charge_read(context, topic_id, cursor.sink.bytes() as u64),
                 Err(failure) => cursor.failure = Some(failure),
             }
         }

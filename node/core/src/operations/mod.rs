@@ -4,6 +4,7 @@
 //! memory and wakes no Raft group. [`even`] plans both leader transfers and replica moves.
 
 pub mod activity;
+mod clients;
 mod differences;
 mod doubts;
 pub mod elections;
@@ -34,6 +35,8 @@ pub struct Operations {
     pub(crate) tracker: tracker::Tracker,
     pub(crate) quiet: parking_lot::Mutex<quiet::QuietPeriod>,
     sync_reports: in_sync::SyncReports,
+    /// Bounds the lists of clients that are being made.
+    listings: tokio::sync::Semaphore,
     /// The node's effective settings, from its start.
     pub settings: OnceLock<Vec<v1::NodeSetting>>,
 }
@@ -50,6 +53,7 @@ impl Operations {
             tracker: tracker::Tracker::new(base.node),
             quiet: parking_lot::Mutex::default(),
             sync_reports: in_sync::SyncReports::default(),
+            listings: tokio::sync::Semaphore::new(clients::MAX_LISTINGS),
             settings: OnceLock::new(),
         }
     }

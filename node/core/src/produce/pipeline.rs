@@ -12,7 +12,9 @@ use super::{
 use crate::{Confirmation, Confirmations, routing::lookup::Found};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use imprint_node_base::{failure::Failure, permits::AppendPermit, request::CallContext};
+use imprint_node_base::{
+    clients::Event, failure::Failure, permits::AppendPermit, request::CallContext,
+};
 use imprint_node_state::{
     backend::{ProposalPipeline, Proposed, Replica},
     controller::settings::TopicSettings,
@@ -104,9 +106,13 @@ impl Pipeline {
         if stamp.is_some_and(|stamp| self.retries.lock().arrive(key, stamp)) {
             batch = batch.starting_anywhere();
         }
+        let (topic_id, bytes) = (found.topic.topic_id, batch.batch_length());
         let proposed = self
             .propose(found, batch, permit, confirmation, context)
             .await;
+        if proposed.is_ok() {
+            context.note(Event::Produced { topic_id, bytes });
+        }
         let group = found.group();
         let outcome = self.outcome(key, stamp, proposed, move |producer_id| {
             let replica = produce.node.replica(group);

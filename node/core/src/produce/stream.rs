@@ -23,6 +23,7 @@ use crate::{
 };
 use futures_util::{Stream, StreamExt};
 use imprint_node_base::{
+    clients::Event,
     failure::{Failure, Reason},
     metrics::StreamKind,
     permits::{AppendPermit, Budget, Permit},
@@ -247,6 +248,8 @@ impl Reader {
         let appended = self.produce.append(batch, target, &context).await;
         match appended {
             Ok(pending) => {
+                let topic_id = found.topic.topic_id;
+                context.note(Event::Produced { topic_id, bytes });
                 let submitted = Submitted {
                     pending,
                     _permit: permit,

@@ -19,6 +19,7 @@ use crate::{
     },
 };
 use imprint_node_base::{
+    clients::Event,
     failure::{Failure, Reason},
     permits::AppendPermit,
     request::CallContext,
@@ -50,7 +51,10 @@ impl Produce {
         // The leader reported success, so the batch may be stored.
         call.unreadable = |_, error| Failure::outcome_unknown(error);
         let leader = self.router.leader(&found, Effect::Writes, context);
-        leader.call(call, local).await
+        let stored = leader.call(call, local).await?;
+        let (topic_id, bytes) = (found.topic.topic_id, request.batch.len() as u64);
+        context.note(Event::Produced { topic_id, bytes });
+        Ok(stored)
     }
 
     async fn append_here(

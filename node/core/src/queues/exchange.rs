@@ -5,7 +5,7 @@ use super::{
     dispatcher::{Grant, Order, PendingAck, Waiter},
 };
 use crate::{
-    Form, Found, access::Direction, coordinator::any_group, fetch::guarded::MAX_THROTTLE,
+    Form, Found, coordinator::any_group, fetch::guarded::MAX_THROTTLE,
     routing::lookup::check_not_internal,
 };
 use imprint_node_base::{
@@ -207,7 +207,7 @@ impl Queues {
                 Ok(()) => {
                     let result = result.map(|claimed| self.delivery(claimed));
                     let bytes = result.as_ref().map_or(0, |delivery| delivery.held.bytes());
-                    access.charge(context, Direction::Read, bytes);
+                    access.charge_read(context, found.topic.topic_id, bytes);
                     fetched.push((found, result));
                 }
                 Err(failure) => {

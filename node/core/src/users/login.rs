@@ -16,7 +16,7 @@ use imprint_node_base::{
         users::{Users, is_sso},
     },
     config::keys,
-    failure::{Failure, Reason},
+    failure::{Failure, Reason, Subreason},
     oidc::{Refusal, Verified},
     request::CallContext,
     support::text_file,
@@ -166,7 +166,7 @@ impl Logins {
     async fn login_with_certificate(&self, client: &Principal) -> Result<Login, Failure> {
         let access = &self.node.access;
         let Some(name) = client.certificate() else {
-            return Err(access.audit.refused(client, anonymous()));
+            return Err(access.refuse_login_as(client, None, anonymous()));
         };
         if name.is_empty() {
             let message = "the client certificate names no user: it needs exactly one common name (CN), which is the user name, \
@@ -215,7 +215,9 @@ impl Logins {
         {
             return Ok(Login::new(&record.user, AuthMethod::Token { id: token.id }));
         }
-        Err(access.refuse_login(client, "the token is invalid, revoked or expired"))
+        let failure =
+            Subreason::Unauthenticated.failure("the token is invalid, revoked or expired");
+        Err(access.refuse_login_as(client, user, failure))
     }
 
     /// Not rate-limited, for the same reasons. The user needs no record.

@@ -4,8 +4,10 @@
 //! Over the limit a connection is accepted and closed at once: left in the backlog it would look
 //! like a node that hangs.
 
+use super::metered;
 use crate::{
-    access::{Principal, connections::Place},
+    access::connections::Place,
+    clients::Event,
     metrics::Metrics,
     permits::Budget,
     request::{Caller, Identity},
@@ -191,6 +193,7 @@ impl<I: Unpin> AsyncWrite for ClientStream<I> {
 pub(super) fn connections(
     listener: Box<dyn Listener>,
     name: &str,
+    protocol: &'static str,
     connection_bytes: u64,
     node: Arc<LocalNode>,
     stopping: CancellationToken,
@@ -200,10 +203,11 @@ pub(super) fn connections(
         let (name, node) = (Arc::clone(&name), Arc::clone(&node));
         let (metrics, stopping) = (Arc::clone(node.metrics()), stopping.clone());
         async move {
-            let accepted = next(listener.as_mut(), &name, &node, &mut said_full);
+            let accepted = next(listener.as_mut(), &name, protocol, &node, &mut said_full);
             let (stream, from, session, place) = accepted.await;
             metrics.connection_opened();
-            let principal = Principal::connected(from, session.clone());
+            let (stream, principal) =
+                metered::track(&node, protocol, stream, from, session.clone());
             if let Some(origin) = &principal.origin {
                 origin.place.get_or_init(|| Arc::downgrade(&place));
             }
@@ -232,6 +236,7 @@ pub(super) fn connections(
 async fn next(
     listener: &mut dyn Listener,
     name: &Arc<str>,
+    protocol: &'static str,
     node: &LocalNode,
     said_full: &mut Option<Instant>,
 ) -> (BoxStream, SocketAddr, Session, Arc<Place>) {
@@ -244,11 +249,13 @@ async fn next(
                 continue;
             }
         };
-        let problem = match node.access.admit_connection(from.ip()) {
+        let problem = match node.access.admit_connection(from.ip(), protocol) {
             Ok(place) => return (stream, from, session, place),
             Err(problem) => problem,
         };
         node.metrics().refused("connections");
+        let refused = node.access.clients.open(protocol, from);
+        refused.connection.note(None, Event::Error);
         if said_full.is_none_or(|said| said.elapsed() >= SAY_FULL_EVERY) {
             *said_full = Some(Instant::now());
             tracing::warn!(listener = %name, %from, "{problem}: further connections are closed at once");

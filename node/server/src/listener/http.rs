@@ -6,9 +6,10 @@
 //!
 //! Where authentication is required, only these two probes and the console's static files are served without it.
 
-use super::{console, evict::Evicting};
+use super::{console, evict::Evicting, metered};
 use crate::{
     access::{Principal, Resource, Right},
+    clients::{Event, HTTP},
     failure::{Failure, Subreason},
     file_limit::HTTP_CONNECTIONS,
     metrics::CONTENT_TYPE,
@@ -126,9 +127,7 @@ pub async fn serve(
     let clients = stream::unfold(listener, async |mut listener| {
         loop {
             match listener.accept_session().await {
-                Ok((stream, from, session)) => {
-                    return Some(((stream, Principal::connected(from, session)), listener));
-                }
+                Ok(accepted) => return Some((accepted, listener)),
                 Err(error) => {
                     tracing::warn!(%error, "an HTTP connection could not be accepted");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -136,6 +135,9 @@ pub async fn serve(
             }
         }
     });
+    let node = Arc::clone(&core.node);
+    let clients = clients
+        .map(move |(stream, from, session)| metered::track(&node, HTTP, stream, from, session));
     serve_clients(
         pages(core),
         clients.boxed(),
@@ -151,11 +153,28 @@ pub(super) async fn serve_clients(
     limit: Evicting,
     stop: impl Future<Output = ()> + Send + 'static,
 ) {
+    let router = router.layer(middleware::from_fn(count));
     let service = router.into_make_service_with_connect_info::<Client>();
     let served = axum::serve(Pages(clients, limit), service).with_graceful_shutdown(stop);
     if let Err(error) = served.await {
         tracing::error!(%error, "the HTTP server ended");
     }
+}
+
+/// Counts a request when it is answered, since its user is known only then.
+async fn count(request: Request, next: Next) -> Response {
+    let client = request.extensions().get::<ConnectInfo<Client>>();
+    let client = client.map(|info| info.0.0.clone()).unwrap_or_default();
+    let agent = request.headers().get(header::USER_AGENT).cloned();
+    let response = next.run(request).await;
+    client.note(Event::Request {
+        client_id: None,
+        software: agent.as_ref().and_then(|agent| agent.to_str().ok()),
+    });
+    if response.status().as_u16() >= 400 {
+        client.note(Event::Error);
+    }
+    response
 }
 
 /// Connections of the network seam, without an end.

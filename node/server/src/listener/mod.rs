@@ -8,5 +8,6 @@ mod evict;
 pub mod grpc;
 pub mod http;
 pub(crate) mod kafka;
+mod metered;
 pub(crate) mod registry;
 mod stalled;

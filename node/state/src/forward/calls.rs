@@ -61,6 +61,11 @@ macro_rules! with_forwarded_calls {
                 { core.operations.elect_without_here(&r), rights request }
             RemoveQuarantined = 36, remove_quarantined(proto v1::RemoveQuarantinedRequest => proto v1::RemoveQuarantinedResponse)
                 { Box::pin(core.operations.remove_quarantined(r, context)).await?, rights request }
+            /// The connections of one node. The sender hides the names that its caller may not see.
+            ListClients = 37, list_clients(proto v1::ListClientsRequest => proto v1::ListClientsResponse)
+                { Box::pin(core.operations.list_own_clients(r)).await?, rights request }
+            DisconnectClients = 38, disconnect_clients(proto v1::DisconnectClientsRequest => proto v1::DisconnectClientsResponse)
+                { Box::pin(core.operations.disconnect_own_clients(&r, context)).await?, rights request }
             /// Registers the caller's `NodeRecord` through any node. The reply is the controller's `Answer`.
             Join = 40, join(raw Bytes => raw Bytes) { Box::pin(core.membership.register_for(r, context)).await?, rights none }
             MoveProgress = 41, move_progress(empty () => proto v1::MovesStatus) { core.membership.led_moves(), rights none }

@@ -41,7 +41,9 @@ async fn every_console_route_follows_its_rule() {
             Some("verify" | "review" | "confirm") => &[(Admin, Topic)],
             Some("group") => &[(Describe, Group)],
             Some("messages" | "message" | "search" | "search-range") => &[(Read, Topic)],
-            Some("node" | "health" | "mirrors" | "cluster-config") => &[(Describe, Cluster)],
+            Some("node" | "health" | "mirrors" | "cluster-config" | "clients") => {
+                &[(Describe, Cluster)]
+            }
             Some("transaction") => &[(Describe, TransactionalId)],
             Some("produce") => &[(Write, Topic)],
             Some(_) => panic!("{path} has no rule"),

@@ -37,6 +37,8 @@ fn rule(service: &str, method: &str) -> Option<&'static [Need]> {
         ("Transaction", "Describe") => &[(Describe, TransactionalId)],
         ("Admin", "GetFeatures") | ("Mirror", "ListLinks") | ("Member", "ListMembers" | "ListMoves")
         | ("Operations", "PlanRebalance" | "CanStop" | "GetReplicationStatus" | "GetTiering" | "DescribeNode" | "GetClusterConfig") => &[(Describe, Cluster)],
+        ("Client", "ListClients") => &[(Describe, Cluster)],
+        ("Client", "DisconnectClients") => &[(Admin, Cluster)],
         ("Schema", "ListSubjects" | "GetSchema" | "FindSchema" | "CheckSchema") => &[(Read, Topic)],
         ("Schema", "RegisterSchema") => &[(Write, Topic)],
         ("Schema", "DeleteSchema" | "ConfigureSchemas") => &[(Admin, Topic)],

@@ -2,6 +2,7 @@
 
 mod bindings;
 mod capacity;
+mod clients;
 mod closing;
 mod cluster_acls;
 mod console;

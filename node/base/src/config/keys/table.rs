@@ -164,6 +164,12 @@ keys! {
         "Memory for poll replies that are being built.";
     LIMITS_MAX_CONNECTIONS: u64 = "limits.max_connections", integer(1, 1_000_000), "10000",
         "Client connections on all listeners; more are closed at once. One user, or without logins one address, gets three quarters, and up to 32 are kept for administrators. Lowered at start-up if the open-file limit is too small.";
+    LIMITS_USER_CONNECTIONS: Option<String> = "limits.user_connections", TEXT, "",
+        "Connections that a user may have to each node, such as `billing:100,*:1000`, where `*` is every user who is not listed. It needs auth.required, and does not bind administrators. Open connections stay.",
+        CLUSTER;
+    LIMITS_ADDRESS_CONNECTIONS: Option<String> = "limits.address_connections", TEXT, "",
+        "Connections that an IP address may have to each node, such as `10.0.0.7:0,10.0.0.8:100`; more are closed before they log in. The HTTP port, and gRPC from loopback, are exempt. Open connections stay.",
+        CLUSTER;
     LIMITS_MAX_PRODUCERS: u64 = "limits.max_producers", integer(2, 170_000), "100000",
         "Idempotent producers that a partition remembers, in at most 48 MiB; beyond that the longest idle are evicted.",
         CLUSTER.lowering("forgets idle producers, whose retries may then be stored twice");

@@ -9,6 +9,7 @@ mod queues;
 mod replication;
 mod tiering;
 mod transactions;
+mod users;
 
 pub use tiering::TierCollector;
 
@@ -264,6 +265,7 @@ impl Collector for NodeCollector {
         mirrors::encode(&mut encoder, &core)?;
         queues::encode(&mut encoder, &core)?;
         transactions::encode(&mut encoder, &core)?;
+        users::encode(&mut encoder, &core)?;
         self.partitions(&mut encoder, &core)
     }
 }

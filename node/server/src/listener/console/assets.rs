@@ -30,7 +30,7 @@ const FILES: &[(&str, &str, &str)] = files! {
         "action.js" "form.js" "search.js" "pages/access.js" "pages/create-topic.js" "pages/produce.js" "pages/reset-group.js"
         "pages/mirrors.js" "pages/queue.js" "pages/search.js" "pages/settings.js" "pages/transactions.js"
         "diff.js" "pages/change-rights.js" "pages/change-topic.js" "pages/delete-group.js" "pages/schemas.js"
-        "pages/change-cluster.js";
+        "pages/change-cluster.js" "pages/clients.js";
 };
 const PAGE: &str = include_str!("../../../../console/index.html");
 

@@ -9,6 +9,7 @@ mod access;
 mod actions;
 mod assets;
 mod changes;
+mod clients;
 mod cluster;
 mod decode;
 mod groups;
@@ -74,6 +75,7 @@ enum Endpoint {
     Transactions,
     Transaction,
     Mirrors,
+    Clients,
     Access,
     Review,
     Confirm,
@@ -105,6 +107,7 @@ pub(super) fn routes() -> Vec<(&'static str, MethodRouter<Arc<Core>>)> {
         ("/console/api/transactions", Endpoint::Transactions),
         ("/console/api/transaction", Endpoint::Transaction),
         ("/console/api/mirrors", Endpoint::Mirrors),
+        ("/console/api/clients", Endpoint::Clients),
         ("/console/api/access", Endpoint::Access),
         ("/console/api/review", Endpoint::Review),
         ("/console/api/confirm", Endpoint::Confirm),
@@ -182,6 +185,7 @@ async fn call(core: &Arc<Core>, endpoint: Endpoint, request: Request) -> Result<
         Endpoint::Transactions => transactions::list(core, parse(query)?, context).boxed(),
         Endpoint::Transaction => transactions::describe(core, parse(query)?, context).boxed(),
         Endpoint::Mirrors => cluster::links(core, context).boxed(),
+        Endpoint::Clients => clients::list(core, parse(query)?, context).boxed(),
         Endpoint::Access => access::describe(core, context).boxed(),
         Endpoint::Review => actions::review(core, read(body).await?, context).boxed(),
         Endpoint::Confirm => actions::confirm(core, read(body).await?, context).boxed(),

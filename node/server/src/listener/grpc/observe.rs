@@ -1,4 +1,4 @@
-//! Around every call: a bound on how many run at a time, and its latency by method and code.
+//! Around every call: a bound on how many run at a time, its latency by method and code, and its client's counts.
 //!
 //! Over the bound a call is refused at once, with a retry delay: waiting in a queue would only move
 //! the deadline closer. Health checks pass, so that an overloaded node isn't taken for a dead one.
@@ -9,8 +9,10 @@ use super::{
     until_stop::until_stop,
 };
 use crate::{
+    clients::Event,
     failure::{Failure, Reason},
     metrics::Metrics,
+    request::Caller,
 };
 use imprint_node_core::batch_size::SizeLimit;
 use imprint_raft::panics;
@@ -28,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{
     Code, Status,
     body::Body,
-    codegen::http::{HeaderMap, Request, Response},
+    codegen::http::{HeaderMap, Request, Response, header::USER_AGENT},
 };
 use tower::{Layer, Service};
 
@@ -95,6 +97,13 @@ where
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let metrics = Arc::clone(&self.observe.metrics);
         let path = request.uri().path().to_string();
+        let client = request.extensions().get::<Caller>();
+        let client = client.map(Caller::principal).unwrap_or_default();
+        let agent = request.headers().get(USER_AGENT);
+        client.note(Event::Request {
+            client_id: None,
+            software: agent.and_then(|agent| agent.to_str().ok()),
+        });
         // Health checks need no credentials, so they must not hold the permits that other calls need.
         let is_health = path.starts_with(HEALTH);
         let place = if is_health {
@@ -104,6 +113,7 @@ where
         };
         if place.is_none() && !is_health {
             metrics.refused("calls");
+            client.note(Event::Error);
             let failure = Failure::new(
                 Reason::OverloadedCalls,
                 "too many calls in flight on this node (limits.max_calls)",
@@ -138,6 +148,9 @@ where
                 answer = answer.map(|body| until_stop(body, stopping));
             }
             let code = code_of(answer.headers());
+            if code != Code::Ok {
+                client.note(Event::Error);
+            }
             let method = method_label(&path, code);
             let took = started.elapsed();
             in_flight

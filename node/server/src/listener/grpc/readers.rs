@@ -8,7 +8,7 @@
 
 use super::{
     outbox::{Message, Outbox, Patience},
-    services::{caller, messages, open, status_of},
+    services::{caller, counting_errors, messages, open, status_of},
 };
 use crate::failure::Failure;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -153,8 +153,9 @@ async fn subscribe(
 ) -> Result<Outbox, Status> {
     let request = single(request).await?;
     let caller = caller(&request);
-    let listener = Arc::clone(&caller.listener);
+    let (listener, client) = (Arc::clone(&caller.listener), caller.principal());
     let items = core.open_subscription(request.into_inner(), caller);
+    let items = items.map(|items| counting_errors(items, client, |_| false));
     many(&core, listener, items, framed)
 }
 
@@ -163,8 +164,10 @@ fn poll_stream(
     request: Request<Streaming<v1::PollStreamRequest>>,
 ) -> Result<Outbox, Status> {
     let caller = caller(&request);
-    let listener = Arc::clone(&caller.listener);
+    let (listener, client) = (Arc::clone(&caller.listener), caller.principal());
     let items = core.open_poll_stream(messages(request, None).boxed(), caller);
+    let has_failed = |one: &PolledOne| one.result.is_err();
+    let items = items.map(|items| counting_errors(items, client, has_failed));
     many(core, listener, items, framed_one)
 }
 

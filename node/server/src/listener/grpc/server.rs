@@ -59,6 +59,7 @@ pub async fn serve(
     let connections = accept::connections(
         listener,
         name,
+        crate::clients::GRPC,
         limits.connection_bytes,
         Arc::clone(&parts.core.node),
         stopping.clone(),

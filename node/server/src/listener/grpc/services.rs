@@ -3,13 +3,14 @@
 use super::{deadline, server::decompressing};
 use crate::{
     access::Principal,
+    clients::Event,
     failure::{Failure, Reason},
     request::{CallContext, Caller, Identity},
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use imprint_node_core::{
-    Core,
+    Core, Items,
     batch_size::SizeLimit,
     calls::{Unary, with_calls},
 };
@@ -149,11 +150,26 @@ fn send_stream(
     let (owned, listener) = (Arc::clone(core), Arc::clone(&caller.listener));
     let status = move |failure| status_of(&owned, failure, &listener);
     let requests = messages(request, Some(core.node.batch_sizes().ceiling));
+    let client = caller.principal();
     let answers = core.open_send_stream(requests.boxed(), caller);
-    let answers = answers.map_err(&status)?;
+    let answers = counting_errors(answers.map_err(&status)?, client, |_| false);
     Ok(Response::new(
         answers.map(move |answer| answer.map_err(&status)).boxed(),
     ))
+}
+
+/// Counts the failure that ends a stream, and each of its answers that reports one.
+pub(super) fn counting_errors<T: 'static>(
+    answers: Items<T>,
+    client: Principal,
+    is_failure: fn(&T) -> bool,
+) -> Items<T> {
+    Box::pin(answers.map(move |answer| {
+        if answer.as_ref().ok().is_none_or(is_failure) {
+            client.note(Event::Error);
+        }
+        answer
+    }))
 }
 
 /// Takes a request apart: how it arrived, and what it asks for.
@@ -191,7 +207,7 @@ pub(super) fn caller<T>(request: &Request<T>) -> Caller {
     }
 }
 
-/// The messages of a stream; one that can't be read is the client's mistake.
+/// The messages of a stream, each counted as a request; one that can't be read is the client's mistake.
 pub(super) fn messages<T: 'static>(
     request: Request<Streaming<T>>,
     batch_limit: Option<SizeLimit>,
@@ -199,8 +215,14 @@ pub(super) fn messages<T: 'static>(
 where
     Streaming<T>: Send,
 {
-    let messages = request.into_inner();
-    messages.map(move |message| message.map_err(|status| undecodable(&status, batch_limit)))
+    let client = caller(&request).principal();
+    request.into_inner().map(move |message| {
+        client.note(Event::Request {
+            client_id: None,
+            software: None,
+        });
+        message.map_err(|status| undecodable(&status, batch_limit))
+    })
 }
 
 /// The codes with which tonic's decoder refuses a message that is too large, before and after decompression.

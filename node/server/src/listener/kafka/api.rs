@@ -3,6 +3,7 @@
 mod outcome;
 
 use super::{Call, connection::Closed, fetch, fetch_frame, produce, share};
+use crate::clients::Event;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use imprint_node_core::Pipeline;
@@ -160,7 +161,15 @@ pub(super) fn refuse(error: RequestError) -> Result<Reply, Closed> {
     }
 }
 
-async fn api_versions(call: &Call, _: ApiVersionsRequest) -> ApiVersionsResponse {
+async fn api_versions(call: &Call, request: ApiVersionsRequest) -> ApiVersionsResponse {
+    let name = request.client_software_name.as_str();
+    if !name.is_empty() {
+        let software = format!(
+            "{name:.100}/{:.100}",
+            request.client_software_version.as_str()
+        );
+        call.connection.note(Event::Software(&software));
+    }
     super::admin::features::with_features(call, advertised())
 }
 

@@ -3,7 +3,8 @@
 
 use super::{Server, registered_name, sasl::Sasl};
 use crate::{
-    access::{Resource, Right},
+    access::{Principal, Resource, Right},
+    clients::Event,
     config::HostPort,
     controller::TopicRecord,
     failure::Failure,
@@ -28,12 +29,14 @@ pub(crate) struct Connection {
     pub listener: Arc<str>,
     pub peer: SocketAddr,
     pub caller: Mutex<Caller>,
+    /// As it was before any login.
+    client: Principal,
     pub(super) sasl: Mutex<Sasl>,
     pub(super) server: Arc<Server>,
     advertised: HostPort,
     /// No further request is read.
     pub(super) closing: CancellationToken,
-    /// No further response is written.
+    /// No further response is written. `imprint client disconnect` cancels it too, since the socket is not always being read.
     pub(super) aborted: CancellationToken,
 }
 
@@ -45,17 +48,25 @@ impl Connection {
         stopping: &CancellationToken,
     ) -> Arc<Self> {
         let caller = stream.connect_info();
+        let client = caller.principal();
+        let cut = client.connection().map(|it| it.cut_token());
         Arc::new(Self {
             id: server.next_connection.fetch_add(1, Ordering::Relaxed),
             listener: Arc::clone(&caller.listener),
             peer: stream.from,
             caller: Mutex::new(caller),
+            client,
             sasl: Mutex::default(),
             server: Arc::clone(server),
             advertised: advertised.clone(),
             closing: stopping.child_token(),
-            aborted: CancellationToken::new(),
+            aborted: cut.unwrap_or_default(),
         })
+    }
+
+    /// Counts an event for the connection's client.
+    pub(super) fn note(&self, event: Event<'_>) {
+        self.client.note(event);
     }
 }
 

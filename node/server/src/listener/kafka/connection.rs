@@ -9,6 +9,7 @@ use super::{
     cut_off, throttle,
 };
 use crate::{
+    clients::Event,
     config::keys,
     failure::Failure,
     listener::{accept::Accepted, stalled::time_is_up},
@@ -112,6 +113,7 @@ fn report(connection: &Connection, result: Result<(), Closed>) {
         return;
     }
     connection.server.core.metrics().refused("kafka_requests");
+    connection.note(Event::Error);
     if connection.server.may_warn() {
         tracing::warn!(%peer, %reason, "closing a Kafka connection");
     }
@@ -192,6 +194,10 @@ impl Reader {
             client_id: StrBytes::from_string(header.client_id.unwrap_or_default().to_string()),
             connection: Arc::clone(&self.connection),
         };
+        self.connection.note(Event::Request {
+            client_id: Some(call.client_id.as_str()),
+            software: None,
+        });
         let (reply, turn) = if key == ApiKey::Produce {
             let reply =
                 api::pipelined(call, &mut self.pipeline, header.correlation_id, body).await?;

@@ -131,6 +131,7 @@ impl Server {
         let mut accepted = Box::pin(accept::connections(
             socket,
             &name,
+            crate::clients::KAFKA,
             self.core.limits().connection_bytes,
             Arc::clone(&self.core.node),
             stopping.clone(),

@@ -138,6 +138,10 @@ pub(super) async fn authenticate(
         }
         Err(failure) => failure,
     };
+    if failure.subreason() == Some(Subreason::LoginsLimited) {
+        // Kafka's protocol cannot name a delay, so the client is kept waiting for it.
+        tokio::time::sleep(failure.retry_after.unwrap_or_default()).await;
+    }
     match failure.subreason() {
         Some(Subreason::Unauthenticated) => call.close(),
         // Clients give up after an authentication error, but reconnect after a disconnect.

@@ -1,6 +1,7 @@
 //! Quotas for Kafka clients: a Produce is not read while its user is over the quota, and responses say how long to pause.
 
 use super::{Call, Connection};
+use crate::clients::Event;
 use imprint_node_core::access::Direction;
 use kafka_protocol::messages::ApiKey;
 use std::time::Duration;
@@ -25,5 +26,8 @@ pub(super) fn pause_ms(call: &Call, direction: Direction) -> i32 {
         .node
         .access
         .quota_delay(&call.context(), direction);
+    if delay.is_some() {
+        call.connection.note(Event::Throttled);
+    }
     delay.unwrap_or_default().min(MAX_PAUSE).as_millis() as i32
 }

@@ -60,6 +60,7 @@ pub(crate) async fn serve(
     let accepted = accept::connections(
         listener,
         "registry",
+        crate::clients::REGISTRY,
         0,
         Arc::clone(&core.node),
         stopping.clone(),

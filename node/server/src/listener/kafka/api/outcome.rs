@@ -1,6 +1,6 @@
 //! Counts each response by its first error code.
 
-use crate::{failure::Reason, listener::kafka::Call};
+use crate::{clients::Event, failure::Reason, listener::kafka::Call};
 use imprint_proto::kafka::share::V2;
 use imprint_proto::kafka::share_offsets::WithLags;
 use kafka_protocol::{ResponseError, messages::*};
@@ -15,7 +15,10 @@ pub(super) fn count(call: &Call, key: ApiKey, error: Option<ResponseError>, star
     }
     let (method, took) = (|| format!("kafka.{key:?}"), started.elapsed());
     match error {
-        Some(error) => metrics.answered(&method(), &format!("{error:?}"), took),
+        Some(error) => {
+            call.connection.note(Event::Error);
+            metrics.answered(&method(), &format!("{error:?}"), took);
+        }
         None => {
             let mut all = call.server().latencies.lock();
             let of_api = all

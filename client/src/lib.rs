@@ -59,6 +59,7 @@ mod admin;
 mod ambient;
 mod backups;
 mod client;
+mod clients;
 mod coalesce;
 mod consumer;
 mod details;

@@ -125,6 +125,7 @@ impl Pool {
         activity: Arc<Activity>,
     ) -> Result<Channel, tonic::transport::Error> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?
+            .user_agent(concat!("imprint-client/", env!("CARGO_PKG_VERSION")))?
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_frame_size(MAX_FRAME_BYTES)

@@ -104,6 +104,11 @@ pub enum Command {
     /// Show cluster status, health and features
     #[command(subcommand)]
     Cluster(super::cluster::ClusterCommand),
+    /// List and close the connections of clients
+    #[command(subcommand)]
+    Client(super::clients::ClientCommand),
+    /// Rank users, clients and topics by what they do now
+    Top(super::clients::top::TopArgs),
     /// Manage the nodes of the cluster
     #[command(subcommand)]
     Member(super::member::MemberCommand),

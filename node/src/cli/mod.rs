@@ -24,6 +24,7 @@ mod audit;
 mod backup;
 mod bench;
 mod bindings;
+mod clients;
 mod cluster;
 mod confirm;
 mod connection;
@@ -170,6 +171,8 @@ async fn quick(context: &Context, command: Command) -> Result<(), CliError> {
         Command::Group(command) => group::run(context, command).await,
         Command::Transaction(command) => transaction::run(context, command).await,
         Command::Cluster(command) => cluster::run(context, command).await,
+        Command::Client(command) => clients::run(context, command).await,
+        Command::Top(args) => clients::top::run(context, args).await,
         Command::Member(command) => member::run(context, command).await,
         Command::Leader(command) => leader::run(context, command).await,
         Command::User(command) => user::run(context, command).await,

@@ -1,6 +1,7 @@
 //! Everyday commands against real nodes.
 
 mod apply;
+mod clients;
 mod consuming;
 mod exec;
 mod habits;

@@ -60,6 +60,7 @@ mod admin;
 mod ambient;
 mod backups;
 mod client;
+mod clients;
 mod cluster_file;
 mod coalesce;
 mod consumer;

@@ -10,6 +10,7 @@ mod replication;
 mod tenants;
 mod tiering;
 mod transactions;
+mod users;
 
 pub use tiering::TierCollector;
 
@@ -266,6 +267,7 @@ impl Collector for NodeCollector {
         queues::encode(&mut encoder, &core)?;
         tenants::encode(&mut encoder, &core)?;
         transactions::encode(&mut encoder, &core)?;
+        users::encode(&mut encoder, &core)?;
         self.partitions(&mut encoder, &core)
     }
 }

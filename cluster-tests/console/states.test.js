@@ -34,7 +34,7 @@ const LEFT_OUT = {
   ImprintClockSkew: "The processes of a machine share its wall clock, and no setting shifts a node's.",
 };
 
-/** The user `watcher` may describe the cluster itself and every group, but only the topics `open*`. */
+/** The user `watcher` may describe the cluster itself and every group, but not the topics `secret`, `deleted` and `table`. */
 const USERS = ["admin", "watcher"];
 const MAX_FINDINGS = 20;
 const DAY = 86_400;
@@ -419,7 +419,7 @@ async function populate(cluster) {
   await cluster.run("consume open --queue packers --count 1");
   await cluster.run("user create watcher");
   await cluster.run("acl grant watcher describe --cluster");
-  await cluster.run("acl deny watcher describe --topic secret");
+  await cluster.run("acl deny watcher describe --topic secret --topic deleted --topic table");
   await cluster.run("acl grant watcher describe --topic open* --group *");
 }
 

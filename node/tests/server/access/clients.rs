@@ -2,7 +2,7 @@
 
 use super::{PASSWORD, Secured, User, X, acl, quotas::set_quotas, sasl_plain};
 use crate::console::request;
-use crate::kafka::{self, Broker, PATIENCE, Wire, fetch_request, record};
+use crate::kafka::{self, Broker, PATIENCE, Wire, fetch_request, produce_request, record};
 use crate::streams::batch;
 use imprint_client::{Client, Code};
 use imprint_corpus::eventually;
@@ -280,6 +280,26 @@ async fn a_disconnect_ends_idle_kafka_and_http_connections_and_no_others() {
     };
     let answered = admin.disconnect_clients(own).await;
     answered.expect("the caller's connection is spared");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_write_without_acks_counts_as_an_error() {
+    let broker = Broker::start().await;
+    broker.create_topic(X, 1).await;
+    let mut wire = broker.connect().await;
+    for partition in [0, -1] {
+        let write = produce_request(X, partition, kafka::batch(&[record(1, PAYLOAD)]));
+        wire.send(9, &write.with_acks(0)).await;
+    }
+    assert_eq!(wire.receive_frame().await, None);
+    let filter = ClientFilter {
+        protocol: Some("kafka".into()),
+        ..Default::default()
+    };
+    let mut request = query(filter, ClientGrouping::Client);
+    request.include_ended = true;
+    let total = list(&broker.client, request).await.total.unwrap();
+    assert_eq!(total.errors, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

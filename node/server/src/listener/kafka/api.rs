@@ -132,13 +132,18 @@ pub(super) async fn pipelined(
     let (request, started) = (decode(body, call.version)?, Instant::now());
     let submitted = produce::submit(&call, pipeline, request).await;
     Ok(Box::pin(async move {
+        let acks = submitted.acks;
         let response = submitted.response(&call).await;
-        let error = response.as_ref().and_then(Outcome::first_error);
+        let error = response.first_error();
         outcome::count(&call, ApiKey::Produce, error, started);
-        match response {
-            Some(response) => encode(&response, call.version, correlation_id),
-            None => Ok(Frame::new()),
+        if acks != 0 {
+            return encode(&response, call.version, correlation_id);
         }
+        // Without a response, only a disconnect makes the client refresh its metadata.
+        if error.is_some() {
+            call.disconnect();
+        }
+        Ok(Frame::new())
     }))
 }
 

@@ -39,7 +39,7 @@ const MAX_TIMESTAMP_AT: usize = 35;
 
 /// A request whose batches are proposed or refused. It holds no slice of the request's buffer.
 pub(super) struct Submitted {
-    acks: i16,
+    pub acks: i16,
     topics: Vec<(TopicRef, Vec<Partition>)>,
 }
 
@@ -157,17 +157,14 @@ fn fail(call: &Call, topic: &TopicRef, response: &mut PartitionProduceResponse, 
 }
 
 impl Submitted {
-    /// Waits for the outcomes. `acks=0` has no response; a failure closes the connection, so that the client refreshes its metadata.
-    pub async fn response(self, call: &Call) -> Option<ProduceResponse> {
+    /// Waits for the outcomes.
+    pub async fn response(self, call: &Call) -> ProduceResponse {
         let (mut response, mut hints) = (ProduceResponse::default(), Hints::default());
         for (named, partitions) in self.topics {
             let mut topic = TopicProduceResponse::default();
             (topic.name, topic.topic_id) = named.fields();
             for partition in partitions {
                 let partition = partition.finish(call, &named, &mut hints).await;
-                if self.acks == 0 && partition.error_code != 0 {
-                    call.disconnect();
-                }
                 topic.partition_responses.push(partition);
             }
             response.responses.push(topic);
@@ -177,7 +174,7 @@ impl Submitted {
             .map(|broker| endpoint!(NodeEndpoint, node_id, broker));
         response.node_endpoints = endpoints.collect();
         response.throttle_time_ms = throttle::pause_ms(call, Direction::Write);
-        (self.acks != 0).then_some(response)
+        response
     }
 }
 

@@ -5,7 +5,7 @@ use std::{net::IpAddr, sync::Arc};
 use tokio::time::Instant;
 
 /// Stands for the names beyond a limit.
-pub(super) const OTHER: &str = "(other)";
+pub const OTHER: &str = "(other)";
 /// Beyond these, the topic or group that has been unused for longest is forgotten.
 pub(super) const MAX_TOPICS: usize = 256;
 pub(super) const MAX_GROUPS: usize = 20;

@@ -15,10 +15,10 @@ pub mod json;
 #[cfg(test)]
 mod tests;
 
-pub use account::{Account, Party, TopicUse, Who, add, clipped};
+pub use account::{Account, OTHER, Party, TopicUse, Who, add, clipped};
 pub use connection::{Connection, Event};
 
-use account::{OTHER, since};
+use account::since;
 use connection::Slot;
 use imprint_proto::v1::ClientUsage;
 use parking_lot::Mutex;

@@ -202,19 +202,20 @@ async fn disconnect(
     let value = json!({
         "disconnected": imprint_node_base::support::figure::to_json(closed),
         "closing": done.closing,
+        "undecided": done.undecided,
         "unanswered": json::unanswered(&done.unanswered),
     });
     output::document(context.format, &value, || {
         format!("connections closed: {closed}\n")
     })?;
     warn_of(&done.unanswered);
-    match (done.unanswered.len(), done.closing) {
-        (0, 0) => Ok(()),
-        (0, closing) => Err(CliError::Incomplete(format!(
-            "{closing} more connection(s) are cut, but have not closed yet"
-        ))),
-        (nodes, _) => Err(CliError::Incomplete(format!(
-            "the connections to {nodes} node(s) may still be open"
-        ))),
-    }
+    let problem = match (done.unanswered.len(), done.undecided, done.closing) {
+        (0, 0, 0) => return Ok(()),
+        (0, 0, closing) => format!("{closing} more connection(s) are cut, but have not closed yet"),
+        (0, undecided, _) => format!(
+            "{undecided} connection(s) that may match stay open, since they have used more topics, groups or users than a node remembers: close them by --address"
+        ),
+        (nodes, ..) => format!("the connections to {nodes} node(s) may still be open"),
+    };
+    Err(CliError::Incomplete(problem))
 }

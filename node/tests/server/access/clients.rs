@@ -303,6 +303,38 @@ async fn a_failed_write_without_acks_counts_as_an_error() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_filter_for_a_forgotten_group_says_that_it_may_miss_a_connection() {
+    let broker = Broker::start().await;
+    let mut wire = broker.connect().await;
+    for number in 0..=20 {
+        let group = GroupId(format!("g{number}").into());
+        wire.call(1, &HeartbeatRequest::default().with_group_id(group))
+            .await;
+    }
+    let admin = broker.client.admin();
+    for (group, protocol, missing, undecided, closed) in [
+        ("g0", "kafka", Missing::Cut, 1, 0),
+        ("g0", "http", Missing::Unspecified, 0, 0),
+        ("g20", "kafka", Missing::Unspecified, 0, 1),
+    ] {
+        let filter = ClientFilter {
+            group: Some(group.into()),
+            protocol: Some(protocol.into()),
+            ..Default::default()
+        };
+        let request = query(filter.clone(), ClientGrouping::Unspecified);
+        let listed = list(&broker.client, request).await;
+        assert_eq!(
+            (listed.missing(), listed.rows.len() as u64),
+            (missing, closed)
+        );
+        let done = admin.disconnect_clients(filter).await.unwrap();
+        let cut = done.disconnected.unwrap().value.unwrap() + done.closing;
+        assert_eq!((done.undecided, cut), (undecided, closed));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_disconnect_does_not_wait_for_a_long_poll() {
     let broker = Broker::start().await;
     broker.create_topic(X, 1).await;

@@ -19,7 +19,7 @@ use imprint_proto::{
     v1::{self, ClientGrouping, Figure, Missing},
 };
 use rows::Rows;
-use selection::Selection;
+use selection::{Match, Selection};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -210,6 +210,7 @@ impl Operations {
             disconnected: Some(disconnected),
             closing: answers.iter().map(|answer| answer.closing).sum(),
             unanswered,
+            undecided: answers.iter().map(|answer| answer.undecided).sum(),
         })
     }
 
@@ -234,16 +235,23 @@ impl Operations {
         context: &CallContext,
     ) -> Result<v1::DisconnectClientsResponse, Failure> {
         let selection = Selection::new(request.filter.as_ref(), &self.node.controller())?;
-        let matching = self.with_clients(move |snapshot, _| {
-            let mut entries = snapshot.into_entries();
-            entries.retain(|entry| selection.matches(entry));
-            Vec::from_iter(entries.into_iter().filter_map(|entry| entry.connection))
+        let tested = self.with_clients(move |snapshot, _| {
+            let entries = snapshot.into_entries().into_iter();
+            let open = entries.filter_map(|it| Some((selection.matches(&it), it.connection?)));
+            Vec::from_iter(open)
         });
-        let mut connections = matching.await?;
-        connections.dedup_by(|one, other| Arc::ptr_eq(one, other));
+        let tested = tested.await?;
         // The caller must get its answer.
-        if let Some(own) = context.principal().and_then(Principal::connection) {
-            connections.retain(|connection| !Arc::ptr_eq(connection, own));
+        let own = context.principal().and_then(Principal::connection);
+        let (mut connections, mut undecided) = (Vec::new(), 0);
+        for accounts in tested.chunk_by(|one, other| Arc::ptr_eq(&one.1, &other.1)) {
+            let connection = &accounts[0].1;
+            match accounts.iter().map(|(matched, _)| *matched).max() {
+                _ if own.is_some_and(|own| Arc::ptr_eq(connection, own)) => {}
+                Some(Match::Yes) => connections.push(Arc::clone(connection)),
+                Some(Match::Maybe) => undecided += 1,
+                Some(Match::No) | None => {}
+            }
         }
         for connection in &connections {
             connection.cut();
@@ -256,6 +264,7 @@ impl Operations {
             disconnected: Some(Figure::exact(closed)),
             closing: connections.len() as u64 - closed,
             unanswered: Vec::new(),
+            undecided,
         })
     }
 

@@ -1,6 +1,6 @@
 //! Turns accounts into rows, and sums, sorts and cuts those: first on each node, and then over the nodes.
 
-use super::selection::Selection;
+use super::selection::{Match, Selection};
 use imprint_node_base::clients::{Account, Entry, add};
 use imprint_node_state::controller::ControllerState;
 use imprint_proto::{
@@ -48,8 +48,13 @@ impl<'a> Rows<'a> {
         let grouping = self.request.group_by();
         entries.retain(|entry| self.request.include_ended || entry.connection.is_some());
         let goes_by_topic = grouping == ClientGrouping::Topic || selection.topic_id.is_some();
-        let mut is_cut = goes_by_topic && entries.iter().any(|it| it.account.lacks_topics);
-        entries.retain(|entry| selection.matches(entry));
+        let mut is_cut = false;
+        entries.retain(|entry| {
+            let matched = selection.matches(entry);
+            is_cut |= matched == Match::Maybe;
+            matched == Match::Yes
+        });
+        is_cut |= goes_by_topic && entries.iter().any(|it| it.account.lacks_topics);
         let mut total = ClientUsage::default();
         for entry in &mut entries {
             if let Some(topic_id) = selection.topic_id {

@@ -1,7 +1,7 @@
 //! A checked [`v1::ClientFilter`].
 
 use imprint_node_base::{
-    clients::{Entry, PROTOCOLS, clipped},
+    clients::{Entry, OTHER, PROTOCOLS, clipped},
     failure::Failure,
 };
 use imprint_node_state::controller::ControllerState;
@@ -13,6 +13,23 @@ pub(super) struct Selection {
     /// With the port, if the filter has one.
     address: Option<(IpAddr, Option<u16>)>,
     pub topic_id: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Match {
+    No,
+    /// The account has forgotten names, which may include the filter's.
+    Maybe,
+    Yes,
+}
+
+/// Tests one field of the filter.
+fn field<T>(wanted: Option<T>, has: impl FnOnce(T) -> bool, has_forgotten: bool) -> Match {
+    match (wanted.is_none_or(has), has_forgotten) {
+        (true, _) => Match::Yes,
+        (false, true) => Match::Maybe,
+        (false, false) => Match::No,
+    }
 }
 
 fn parse_address(text: &str) -> Result<(IpAddr, Option<u16>), Failure> {
@@ -62,24 +79,28 @@ impl Selection {
         })
     }
 
-    pub fn matches(&self, entry: &Entry) -> bool {
+    pub fn matches(&self, entry: &Entry) -> Match {
         let (filter, account) = (&self.filter, &entry.account);
-        let (who, groups) = (&account.who, &account.groups);
-        let is = |wanted: &Option<String>, own: &str| {
-            wanted
-                .as_deref()
-                .is_none_or(|wanted| clipped(wanted) == own)
-        };
+        let (who, user) = (&account.who, account.who.party.user());
         let own_port = entry.connection.as_ref().map(|it| it.address.port());
         let is_at = |(host, port): (IpAddr, Option<u16>)| {
             who.host == Some(host) && (port.is_none() || port == own_port)
         };
+        let is_user = |name: &str| user == Some(name);
+        let is_client = |id: &str| *who.client_id == *clipped(id);
+        let is_protocol = |name: &str| who.protocol == name;
         let has_topic = |id: u64| account.topics.iter().any(|topic| topic.topic_id == id);
-        (filter.user.is_none() || filter.user.as_deref() == who.party.user())
-            && is(&filter.client_id, &who.client_id)
-            && is(&filter.protocol, who.protocol)
-            && self.address.is_none_or(is_at)
-            && self.topic_id.is_none_or(has_topic)
-            && (filter.group.is_none() || groups.iter().any(|group| is(&filter.group, group)))
+        let has_group = |name: &str| account.groups.iter().any(|it| **it == *clipped(name));
+        // Any client can call itself `(other)`, but only a sum of ended connections forgets the id.
+        let lacks_id = own_port.is_none() && *who.client_id == *OTHER;
+        let fields = [
+            field(filter.user.as_deref(), is_user, user == Some(OTHER)),
+            field(filter.client_id.as_deref(), is_client, lacks_id),
+            field(filter.protocol.as_deref(), is_protocol, false),
+            field(self.address, is_at, who.host.is_none()),
+            field(self.topic_id, has_topic, account.lacks_topics),
+            field(filter.group.as_deref(), has_group, account.lacks_groups),
+        ];
+        fields.into_iter().fold(Match::Yes, Ord::min)
     }
 }

@@ -61,7 +61,7 @@ pub struct TopicUse {
     /// Bytes of batches. `None`: the client has never written, or never read.
     pub produced: Option<u64>,
     pub consumed: Option<u64>,
-    /// The account's number of requests at the last use.
+    /// The account's number of requests when the topic last carried a batch.
     used: u64,
 }
 
@@ -94,13 +94,23 @@ impl Account {
         }
     }
 
-    pub(super) fn use_topic(&mut self, topic_id: u64) -> &mut TopicUse {
+    /// Adds bytes of batches. An idle topic displaces none, since a consumer names all its topics in every fetch.
+    pub(super) fn use_topic(
+        &mut self,
+        topic_id: u64,
+        produced: Option<u64>,
+        consumed: Option<u64>,
+    ) {
+        let is_idle = produced.unwrap_or(0) == 0 && consumed.unwrap_or(0) == 0;
         let find = |topics: &[TopicUse]| topics.binary_search_by_key(&topic_id, |it| it.topic_id);
         let mut found = find(&self.topics);
         if found.is_err() && self.topics.len() >= MAX_TOPICS {
+            self.lacks_topics = true;
+            if is_idle {
+                return;
+            }
             let oldest = (0..self.topics.len()).min_by_key(|at| self.topics[*at].used);
             self.topics.remove(oldest.unwrap_or(0));
-            self.lacks_topics = true;
             found = find(&self.topics);
         }
         let (Ok(at) | Err(at)) = found;
@@ -108,8 +118,12 @@ impl Account {
             self.topics.insert(at, TopicUse::default());
         }
         let topic = &mut self.topics[at];
-        (topic.topic_id, topic.used) = (topic_id, self.usage.requests);
-        topic
+        topic.topic_id = topic_id;
+        add_bytes(&mut topic.produced, produced);
+        add_bytes(&mut topic.consumed, consumed);
+        if !is_idle {
+            topic.used = self.usage.requests;
+        }
     }
 
     pub(super) fn use_group(&mut self, name: &str) {
@@ -129,9 +143,7 @@ impl Account {
     pub(super) fn absorb(&mut self, other: &Self) {
         add(&mut self.usage, other.usage);
         for part in &other.topics {
-            let topic = self.use_topic(part.topic_id);
-            add_bytes(&mut topic.produced, part.produced);
-            add_bytes(&mut topic.consumed, part.consumed);
+            self.use_topic(part.topic_id, part.produced, part.consumed);
         }
         for group in &other.groups {
             self.use_group(group);
@@ -165,7 +177,7 @@ pub fn clipped(text: &str) -> &str {
     &text[..text.floor_char_boundary(MAX_TEXT_BYTES)]
 }
 
-pub(super) fn add_bytes(sum: &mut Option<u64>, part: Option<u64>) {
+fn add_bytes(sum: &mut Option<u64>, part: Option<u64>) {
     if let Some(bytes) = part {
         *sum.get_or_insert(0) += bytes;
     }

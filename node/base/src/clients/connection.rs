@@ -1,6 +1,6 @@
 //! One connection's accounts, and the means to end it.
 
-use super::account::{Account, Party, Who, add_bytes, clipped};
+use super::account::{Account, Party, Who, clipped};
 use imprint_proto::v1::ClientUsage;
 use parking_lot::Mutex;
 use std::{
@@ -133,11 +133,11 @@ impl Connection {
             Event::FailedLogin(_) => account.usage.failed_logins += 1,
             Event::Produced { topic_id, bytes } => {
                 account.usage.produced_bytes += bytes;
-                add_bytes(&mut account.use_topic(topic_id).produced, Some(bytes));
+                account.use_topic(topic_id, Some(bytes), None);
             }
             Event::Consumed { topic_id, bytes } => {
                 account.usage.consumed_bytes += bytes;
-                add_bytes(&mut account.use_topic(topic_id).consumed, Some(bytes));
+                account.use_topic(topic_id, None, Some(bytes));
             }
             Event::Group(name) => account.use_group(name),
         }

@@ -130,3 +130,21 @@ async fn a_connection_keeps_its_latest_names_and_says_that_it_forgot_others() {
     assert_eq!(app.topics[0].produced, Some(999), "the busiest stays");
     assert_eq!(app.who.client_id.len(), 255);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_idle_topics_of_a_wide_consumer_do_not_displace_its_busy_one() {
+    let clients = Arc::<Clients>::default();
+    let (one, busy) = (open(&clients, 1), 500);
+    for _ in 0..3 {
+        one.connection.note(None, request("wide"));
+        for topic_id in 0..1000 {
+            let bytes = u64::from(topic_id == busy);
+            one.connection
+                .note(None, Event::Consumed { topic_id, bytes });
+        }
+    }
+    let account = accounts(clients.snapshot(Instant::now())).remove(0);
+    let kept = account.topics.iter().find(|it| it.topic_id == busy);
+    assert_eq!(kept.unwrap().consumed, Some(3));
+    assert!(account.lacks_topics);
+}

@@ -306,6 +306,17 @@ impl Health {
         })
     }
 
+    /// No problem, since an operator sets these limits to refuse somebody.
+    pub(crate) fn connection_limit_warning(&self) -> Option<String> {
+        let (node, refusals) = (
+            self.node.node_id(),
+            self.node.access.connections.refusals()?,
+        );
+        Some(format!(
+            "node {node} has refused connections within the last minute: {refusals}"
+        ))
+    }
+
     /// A node that is down, or has a slow disk, is named by its status.
     fn link_problem(&self, node: NodeId) -> Option<String> {
         let (own, sickness) = (self.node.node_id(), self.node.peers.sickness(node)?);

@@ -17,6 +17,8 @@ use tokio_util::sync::CancellationToken;
 /// A connection has this long to log in before it gives way.
 const GRACE: Duration = Duration::from_secs(1);
 const MAX_RESERVE: usize = 32;
+const REFUSALS_KEPT: Duration = Duration::from_secs(60);
+const MAX_REFUSALS: usize = 10;
 
 pub struct Connections {
     limit: usize,
@@ -31,6 +33,24 @@ struct Open {
     claimed: usize,
     by_holder: BTreeMap<String, usize>,
     by_address: BTreeMap<IpAddr, usize>,
+    /// Why users and addresses were refused at their own limits, and when last.
+    refusals: BTreeMap<String, Instant>,
+}
+
+impl Open {
+    fn expire_refusals(&mut self) {
+        let now = Instant::now();
+        self.refusals.retain(|_, last| now < *last + REFUSALS_KEPT);
+    }
+
+    /// Keeps a refusal for health, and returns it.
+    fn refuse(&mut self, problem: String) -> String {
+        self.expire_refusals();
+        if self.refusals.len() < MAX_REFUSALS || self.refusals.contains_key(&problem) {
+            self.refusals.insert(problem.clone(), Instant::now());
+        }
+        problem
+    }
 }
 
 /// One connection's place, until it is dropped.
@@ -38,7 +58,7 @@ pub struct Place {
     connections: Arc<Connections>,
     number: u64,
     holder: OnceLock<String>,
-    address: OnceLock<IpAddr>,
+    address: IpAddr,
     /// The connection must close.
     pub evicted: CancellationToken,
 }
@@ -61,23 +81,46 @@ impl Connections {
         Some((holder.clone(), *count))
     }
 
-    /// `None` if the node is full.
-    pub fn admit(self: &Arc<Self>) -> Option<Arc<Place>> {
+    /// The limits of single users and addresses that have refused a connection within the last minute.
+    pub fn refusals(&self) -> Option<String> {
         let mut open = self.open.lock();
+        open.expire_refusals();
+        let mut all = Vec::from_iter(open.refusals.keys().map(String::as_str));
+        if all.len() >= MAX_REFUSALS {
+            all.push("there may be more");
+        }
+        (!all.is_empty()).then(|| all.join("; "))
+    }
+
+    /// A place, or the reason why there is none. `most` is the address's own limit, over which it evicts nobody.
+    pub fn admit(
+        self: &Arc<Self>,
+        address: IpAddr,
+        most: Option<usize>,
+    ) -> Result<Arc<Place>, String> {
+        let mut open = self.open.lock();
+        let count = open.by_address.get(&address).copied().unwrap_or(0);
+        if let Some(most) = most.filter(|most| count >= *most) {
+            return Err(open.refuse(format!(
+                "address {address} may have {most} connections (limits.address_connections)"
+            )));
+        }
         if open.claimed + open.unclaimed.len() >= self.limit {
             let oldest = open.unclaimed.first_entry();
-            let (_, evicted) = oldest.filter(|it| it.get().0.elapsed() >= GRACE)?.remove();
+            let oldest = oldest.filter(|it| it.get().0.elapsed() >= GRACE);
+            let (_, evicted) = oldest.ok_or("limits.max_connections is reached")?.remove();
             evicted.cancel();
         }
+        open.by_address.insert(address, count + 1);
         open.admitted += 1;
         let (number, evicted) = (open.admitted, CancellationToken::new());
         open.unclaimed
             .insert(number, (Instant::now(), evicted.clone()));
-        Some(Arc::new(Place {
+        Ok(Arc::new(Place {
             connections: Arc::clone(self),
             number,
             holder: OnceLock::new(),
-            address: OnceLock::new(),
+            address,
             evicted,
         }))
     }
@@ -86,20 +129,6 @@ impl Connections {
 impl Place {
     pub fn is_claimed(&self) -> bool {
         self.holder.get().is_some()
-    }
-
-    /// Counts the connection against its address, unless that has `most` already. Called once.
-    pub fn count_at(&self, address: IpAddr, most: Option<usize>) -> Result<(), String> {
-        let mut open = self.connections.open.lock();
-        let count = open.by_address.get(&address).copied().unwrap_or(0);
-        if let Some(most) = most.filter(|most| count >= *most) {
-            return Err(format!(
-                "address {address} may have {most} connections (limits.address_connections)"
-            ));
-        }
-        open.by_address.insert(address, count + 1);
-        self.address.get_or_init(|| address);
-        Ok(())
     }
 
     /// `holder` is as in a sentence, and `most` is its own limit. The first claim that succeeds holds.
@@ -116,9 +145,9 @@ impl Place {
         };
         let count = open.by_holder.get(&holder).copied().unwrap_or(0);
         if let Some(most) = most.filter(|most| !is_admin && count >= *most) {
-            return Err(format!(
+            return Err(open.refuse(format!(
                 "{holder} may have {most} connections to a node (limits.user_connections)"
-            ));
+            )));
         }
         if count >= all.share() {
             return Err(format!(
@@ -142,9 +171,7 @@ impl Drop for Place {
     fn drop(&mut self) {
         let mut open = self.connections.open.lock();
         open.unclaimed.remove(&self.number);
-        if let Some(address) = self.address.get() {
-            release(&mut open.by_address, address);
-        }
+        release(&mut open.by_address, &self.address);
         if let Some(holder) = self.holder.get() {
             open.claimed -= 1;
             release(&mut open.by_holder, holder);
@@ -166,24 +193,37 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn no_holder_takes_all_and_an_administrator_finds_a_place() {
         let all = Connections::new(64);
+        let admit = || all.admit(IpAddr::from([10, 0, 0, 1]), None).ok();
         let fill = |holder: &str| {
-            let claimed = || {
-                all.admit()
-                    .filter(|it| it.claim(holder.into(), false, None).is_ok())
-            };
+            let claimed = || admit().filter(|it| it.claim(holder.into(), false, None).is_ok());
             Vec::from_iter(std::iter::from_fn(claimed))
         };
         let (first, second) = (fill("a"), fill("b"));
         assert_eq!((first.len(), second.len()), (48, 12));
-        let anonymous = Vec::from_iter(std::iter::from_fn(|| all.admit()));
+        let anonymous = Vec::from_iter(std::iter::from_fn(admit));
         assert_eq!(anonymous.len(), 4);
         tokio::time::sleep(GRACE).await;
-        let admin = all.admit().unwrap();
+        assert!(all.admit(IpAddr::from([10, 0, 0, 7]), Some(0)).is_err());
+        assert!(!anonymous[0].evicted.is_cancelled());
+        let admin = admit().unwrap();
         admin.claim("admin".into(), true, Some(0)).unwrap();
         assert!(anonymous[0].evicted.is_cancelled() && !anonymous[1].evicted.is_cancelled());
         assert!(anonymous[0].claim("admin".into(), true, None).is_err());
         drop((first, anonymous));
         assert_eq!(all.largest(), Some(("b".into(), 12)));
         assert_eq!(fill("c").len(), 47);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refusals_are_bounded_and_expire() {
+        let all = Connections::new(64);
+        for host in 0..100 {
+            assert!(all.admit(IpAddr::from([10, 0, 0, host]), Some(0)).is_err());
+        }
+        let said = all.refusals().unwrap();
+        assert_eq!(said.matches("may have 0").count(), MAX_REFUSALS);
+        assert!(said.ends_with("there may be more"));
+        tokio::time::sleep(REFUSALS_KEPT).await;
+        assert_eq!(all.refusals(), None);
     }
 }

@@ -12,16 +12,12 @@ use std::{net::IpAddr, sync::Arc};
 impl Access {
     /// A place for a new connection, or the reason why there is none. Without logins, the administrator is whoever is on this machine.
     pub fn admit_connection(&self, from: IpAddr, protocol: &str) -> Result<Arc<Place>, String> {
-        let place = self
-            .connections
-            .admit()
-            .ok_or("limits.max_connections is reached")?;
         let from = from.to_canonical();
         // A limit can always be lifted from a node's own machine.
         let is_exempt = protocol == GRPC && from.is_loopback();
         let limits = self.settings.get(keys::LIMITS_ADDRESS_CONNECTIONS);
         let most = limits.and_then(|list| connection_limits::of_address(&list, from));
-        place.count_at(from, most.filter(|_| !is_exempt))?;
+        let place = self.connections.admit(from, most.filter(|_| !is_exempt))?;
         if !self.is_required() {
             place.claim(format!("address {from}"), from.is_loopback(), None)?;
         }

@@ -179,6 +179,9 @@ impl Operations {
         let delays = &self.node.runtime_delays;
         report.warnings.extend(delays.warning(self.node.node_id()));
         report.warnings.extend(self.health.queue_warning());
+        report
+            .warnings
+            .extend(self.health.connection_limit_warning());
         report.warnings.extend(self.node.clamped_batches_warning());
         // Health may be asked at any node, and `cluster status` shows only the warnings of the others.
         let excess = self.node.duties.excess.lock().clone();

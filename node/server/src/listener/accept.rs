@@ -280,7 +280,9 @@ mod tests {
             session: Session::default(),
             metrics: Metrics::new("test"),
             silence: Some(silence(CancellationToken::new(), None)),
-            place: places.admit().expect("there is one"),
+            place: places
+                .admit([127, 0, 0, 1].into(), None)
+                .expect("there is one"),
             evicted: None,
         }
     }

@@ -229,6 +229,11 @@ async fn a_flood_a_leak_and_a_login_loop_are_named_and_contained() {
     })
     .await;
     assert!(answers(&mut leaked[0]).await, "an open connection stays");
+    let status = secured.admin.admin().replication_status().await.unwrap();
+    let warnings = status.warnings.concat();
+    for part in [&*leaker.name, users, "address 127.0.0.1", addresses] {
+        assert!(warnings.contains(part), "{part} is not in {warnings}");
+    }
     let mut grpc = AccessServiceClient::new(secured.channels().remove(0));
     let from_loopback = bystander.request(v1::WhoAmIRequest {});
     grpc.who_am_i(from_loopback).await.unwrap();

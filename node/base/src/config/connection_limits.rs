@@ -1,7 +1,7 @@
 //! Reads `limits.user_connections` and `limits.address_connections`, which are lists of `NAME:COUNT`.
 
 use super::keys;
-use std::net::IpAddr;
+use std::{collections::BTreeSet, net::IpAddr};
 
 fn pair(item: &str) -> Option<(&str, usize)> {
     let (name, count) = item.rsplit_once(':')?;
@@ -26,6 +26,13 @@ pub fn of_address(list: &str, from: IpAddr) -> Option<usize> {
     find(list, |name| address(name) == Some(from))
 }
 
+/// Whether a change of the addresses' list could keep an administrator at `from` from undoing it. Loopback is exempt in gRPC.
+pub fn may_lock_out(old: &str, new: &str, from: IpAddr) -> bool {
+    let from = from.to_canonical();
+    let [old, new] = [old, new].map(|list| of_address(list, from).unwrap_or(usize::MAX));
+    new < old && !from.is_loopback()
+}
+
 /// Accepts any value of another key. The error completes a sentence about the value.
 pub(super) fn check(path: &str, list: &str) -> Result<(), String> {
     let is_of_users = path == keys::LIMITS_USER_CONNECTIONS.path;
@@ -42,9 +49,13 @@ pub(super) fn check(path: &str, list: &str) -> Result<(), String> {
         true => "a user and a count, as in billing:100 or *:1000",
         false => "an IP address and a count, as in 10.0.0.7:100",
     };
+    let mut seen = BTreeSet::new();
     for item in keys::items(list) {
-        if !pair(item).is_some_and(|(name, _)| is_name(name)) {
+        let Some((name, _)) = pair(item).filter(|(name, _)| is_name(name)) else {
             return Err(format!("has {item:?}, which is not {form}"));
+        };
+        if !seen.insert(address(name).ok_or(name)) {
+            return Err(format!("has {name:?} twice"));
         }
     }
     Ok(())
@@ -74,6 +85,21 @@ mod tests {
             for list in bad {
                 assert!(check(key.path, list).unwrap_err().contains(list));
             }
+        }
+        let twice = check(keys::LIMITS_USER_CONNECTIONS.path, "a:100,b:1,a:5");
+        assert_eq!(twice.unwrap_err(), "has \"a\" twice");
+    }
+
+    #[test]
+    fn only_a_lower_limit_on_ones_own_address_may_lock_out() {
+        for (old, new, from, expected) in [
+            ("", "10.0.0.7:100", "10.0.0.7", true),
+            ("10.0.0.7:5", "10.0.0.7:0", "::ffff:10.0.0.7", true),
+            ("10.0.0.7:5", "10.0.0.7:9", "10.0.0.7", false),
+            ("", "10.0.0.7:0", "10.0.0.8", false),
+            ("", "127.0.0.1:0", "127.0.0.1", false),
+        ] {
+            assert_eq!(may_lock_out(old, new, from.parse().unwrap()), expected);
         }
     }
 }

@@ -5,7 +5,7 @@ use crate::forwarded;
 use imprint_node_base::{
     access::{Resource, Right, users::is_sso},
     config::{
-        check_shared, format_size,
+        check_shared, connection_limits, format_size,
         keys::{self, Key},
     },
     failure::{Failure, Reason, Subreason},
@@ -130,6 +130,7 @@ impl UserAdmin {
             &after.sections.cluster_settings,
         );
         self.check_logins(&change, new, context)?;
+        self.check_own_address(old, new, context)?;
         self.check_batch_limit(&change, new)?;
         self.check_replication(&change, &after)?;
         let risks = self.risks(old, new);
@@ -323,6 +324,26 @@ impl UserAdmin {
             ));
         }
         Ok(())
+    }
+
+    /// An address's limit applies before the login, so it binds administrators too.
+    fn check_own_address(
+        &self,
+        old: &ClusterSettings,
+        new: &ClusterSettings,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let path = keys::LIMITS_ADDRESS_CONNECTIONS.path;
+        let [old, new] = [old, new].map(|all| self.value_of(all, path));
+        match context.principal().and_then(|client| client.host) {
+            Some(host) if connection_limits::may_lock_out(&old, &new, host) => {
+                let problem = format!(
+                    "limits your own address, {host}, so you might not be able to undo it: set it from another machine"
+                );
+                Err(Failure::invalid(&format!("set.{path}"), problem))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Each node's buffers were sized at its start.

@@ -2,7 +2,7 @@
 
 use super::{PASSWORD, Secured, User, X, acl, quotas::set_quotas, sasl_plain};
 use crate::console::request;
-use crate::kafka::{self, Broker, PATIENCE, Wire, fetch_request, record};
+use crate::kafka::{self, Broker, PATIENCE, Wire, fetch_request, produce_request, record};
 use crate::streams::batch;
 use imprint_client::{Client, Code};
 use imprint_corpus::eventually;
@@ -229,6 +229,11 @@ async fn a_flood_a_leak_and_a_login_loop_are_named_and_contained() {
     })
     .await;
     assert!(answers(&mut leaked[0]).await, "an open connection stays");
+    let status = secured.admin.admin().replication_status().await.unwrap();
+    let warnings = status.warnings.concat();
+    for part in [&*leaker.name, users, "address 127.0.0.1", addresses] {
+        assert!(warnings.contains(part), "{part} is not in {warnings}");
+    }
     let mut grpc = AccessServiceClient::new(secured.channels().remove(0));
     let from_loopback = bystander.request(v1::WhoAmIRequest {});
     grpc.who_am_i(from_loopback).await.unwrap();
@@ -280,6 +285,58 @@ async fn a_disconnect_ends_idle_kafka_and_http_connections_and_no_others() {
     };
     let answered = admin.disconnect_clients(own).await;
     answered.expect("the caller's connection is spared");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_write_without_acks_counts_as_an_error() {
+    let broker = Broker::start().await;
+    broker.create_topic(X, 1).await;
+    let mut wire = broker.connect().await;
+    for partition in [0, -1] {
+        let write = produce_request(X, partition, kafka::batch(&[record(1, PAYLOAD)]));
+        wire.send(9, &write.with_acks(0)).await;
+    }
+    assert_eq!(wire.receive_frame().await, None);
+    let filter = ClientFilter {
+        protocol: Some("kafka".into()),
+        ..Default::default()
+    };
+    let mut request = query(filter, ClientGrouping::Client);
+    request.include_ended = true;
+    let total = list(&broker.client, request).await.total.unwrap();
+    assert_eq!(total.errors, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_filter_for_a_forgotten_group_says_that_it_may_miss_a_connection() {
+    let broker = Broker::start().await;
+    let mut wire = broker.connect().await;
+    for number in 0..=20 {
+        let group = GroupId(format!("g{number}").into());
+        wire.call(1, &HeartbeatRequest::default().with_group_id(group))
+            .await;
+    }
+    let admin = broker.client.admin();
+    for (group, protocol, missing, undecided, closed) in [
+        ("g0", "kafka", Missing::Cut, 1, 0),
+        ("g0", "http", Missing::Unspecified, 0, 0),
+        ("g20", "kafka", Missing::Unspecified, 0, 1),
+    ] {
+        let filter = ClientFilter {
+            group: Some(group.into()),
+            protocol: Some(protocol.into()),
+            ..Default::default()
+        };
+        let request = query(filter.clone(), ClientGrouping::Unspecified);
+        let listed = list(&broker.client, request).await;
+        assert_eq!(
+            (listed.missing(), listed.rows.len() as u64),
+            (missing, closed)
+        );
+        let done = admin.disconnect_clients(filter).await.unwrap();
+        let cut = done.disconnected.unwrap().value.unwrap() + done.closing;
+        assert_eq!((done.undecided, cut), (undecided, closed));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,7 +5,7 @@ use crate::{
     CONTROLLER,
     routing::{
         lookup::{Found, all_partitions, check_not_internal},
-        query::{ask_each, replica_query},
+        query::{ask_each, replica_query, state_of},
     },
 };
 use imprint_node_base::{
@@ -112,20 +112,20 @@ impl Admin {
         self.control.mutate(delete, context).await.map(drop)
     }
 
-    /// Waits until a node has applied the controller's log up to `commit`, as this one has.
+    /// Waits until a node has applied the controller's log up to `commit`, and synced it, so that a restart loses no mark.
     async fn until_applied_at(
         &self,
         node: NodeId,
         commit: u64,
         context: &CallContext,
     ) -> Result<(), Failure> {
-        if node == self.node.node_id() {
-            return Ok(());
-        }
         while Instant::now() < context.deadline {
             let query = replica_query(CONTROLLER, 0, false);
-            let log = self.router.describe_at(node, query, context).await?;
-            if log.commit >= commit {
+            let log = match node == self.node.node_id() {
+                true => state_of(self.node.open_replica(CONTROLLER)?.as_ref()),
+                false => self.router.describe_at(node, query, context).await?,
+            };
+            if log.commit.min(log.synced) >= commit {
                 return Ok(());
             }
             sleep(ASK_AGAIN_AFTER).await;

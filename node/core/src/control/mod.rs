@@ -35,7 +35,7 @@ const REPORTED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The client of the controller: proposes its commands and gates features.
 pub struct Control {
-    node: Arc<LocalNode>,
+    pub(super) node: Arc<LocalNode>,
     router: Arc<Router>,
     clock: Arc<dyn Clock>,
     versions: Arc<VersionBoard>,

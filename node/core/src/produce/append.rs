@@ -27,7 +27,10 @@ use imprint_proto::{
     v1,
 };
 use imprint_raft::planted::Bug;
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 use tokio::time::Instant;
 
 /// Messages of a batch that are searched for a misplaced producer header: enough to catch a faulty client, at a fixed cost.
@@ -63,7 +66,6 @@ impl From<Failure> for NotAppended {
 /// A batch in flight.
 pub(super) struct Pending {
     outcome: Outcome,
-    metrics: Arc<Metrics>,
     control: Arc<Control>,
     topic: Arc<TopicRecord>,
     bytes: u64,
@@ -81,6 +83,9 @@ impl Produce {
     ) -> Result<Pending, NotAppended> {
         let (replica, metrics) = (target.replica, self.node.metrics());
         let topic = &target.found.topic.name;
+        if !self.router.knows_topics.load(Ordering::Acquire) {
+            Box::pin(self.control.recall_marks(context)).await?;
+        }
         let (mirrors, is_tenant_full) = {
             let state = self.node.controller.borrow();
             let is_full = state.sections.tenants.full(topic).is_some();
@@ -114,7 +119,6 @@ impl Produce {
         };
         Ok(Pending {
             outcome,
-            metrics: Arc::clone(metrics),
             control: Arc::clone(&self.control),
             topic: Arc::clone(&target.found.topic),
             bytes,
@@ -211,7 +215,7 @@ impl Produce {
 impl Pending {
     /// Waits until the batch is committed or has failed, and counts it.
     pub async fn outcome(self) -> Result<Proposed, Failure> {
-        let metrics = &self.metrics;
+        let metrics = self.control.node.metrics();
         let outcome = self.outcome.await;
         let proposed = outcome.map_err(|error| append_failure(metrics, error))?;
         if proposed.duplicate {

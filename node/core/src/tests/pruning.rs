@@ -3,8 +3,10 @@
 use super::*;
 use imprint_node_state::controller::{
     TopicRecord,
+    mutation::Mutation,
     pruning::{DeleteMarkedTopic, MarkTopic},
 };
+use std::sync::atomic::Ordering;
 
 async fn with_empty_topic() -> (Arc<FakeCluster>, Arc<TopicRecord>) {
     let cluster = with_topic().await;
@@ -50,4 +52,26 @@ async fn a_topic_is_deleted_only_when_every_replica_says_that_it_is_empty() {
     let deleted = core.admin.delete_if_empty(&topic, &context()).await;
     deleted.expect("deleted");
     assert!(core.controller().topic_was_deleted(topic.topic_id));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restarted_leader_takes_no_write_while_it_may_have_forgotten_a_mark() {
+    let (cluster, topic) = with_empty_topic().await;
+    let (core, controller) = (cluster.core(1), cluster.group(CONTROLLER.0));
+    let mark = MarkTopic {
+        name: "t".into(),
+        topic_id: topic.topic_id,
+    };
+    // As after a restart: the mark is in the log of node 1, and is not applied there.
+    controller.state.lock().lagging.insert(1);
+    commit_unchecked(&cluster, mark.to_command()).await;
+    core.router.knows_topics.store(false, Ordering::Release);
+    assert!(!core.controller().may_prune(&topic));
+    let refused = core.call(send(batch(1)), &context()).await;
+    assert!(refused.is_err() && cluster.group(1).state.lock().batches.is_empty());
+
+    controller.heal();
+    assert!(core.controller().may_prune(&topic));
+    core.call(send(batch(1)), &context()).await.expect("sent");
+    assert!(!core.controller().may_prune(&topic));
 }

@@ -1,11 +1,13 @@
 //! Deletes a topic only if it is empty, also while producers may write to it.
 //!
 //! 1. [`MarkTopic`] marks the topic.
-//! 2. Each node that has a replica applies the mark, and then reports that its replica is empty.
+//! 2. Each node that has a replica applies and syncs the mark, and then reports that its replica is empty.
 //! 3. [`DeleteMarkedTopic`] deletes the topic if it still has that mark.
 //!
 //! A leader that sees a mark after a batch is committed proposes [`UnmarkTopic`] before it acknowledges the batch. So an acknowledged
 //! batch is either seen in step 2, or has removed the mark before step 3. A mark refuses no write, and needs no expiry.
+//!
+//! A node that has restarted appends nothing until it has applied its whole log of the controller, so it sees the mark again.
 
 use super::{ControllerState, TopicRecord, deletion::DeleteTopicById, mutation::Mutation};
 use crate::{

@@ -149,7 +149,7 @@ impl Admin {
             ));
         }
         let mut new = spec.defaults.clone();
-        self.write_out_defaults(&mut new);
+        Self::write_out_defaults(&self.node.settings, &mut new);
         settings::write_out_initial(&mut new, |feature| state.versions.is_on(feature));
         for rule in spec.forbidden(None, &new) {
             warnings.push(format!(

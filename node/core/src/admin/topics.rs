@@ -8,7 +8,7 @@ use crate::{
 };
 use imprint_node_base::{
     access::{Resource, Right},
-    config::keys,
+    config::{self, keys},
     failure::{Failure, Subreason},
     request::CallContext,
 };
@@ -79,7 +79,7 @@ impl Admin {
         // The topic keeps the defaults, so they must be current.
         Box::pin(self.router.catch_up_with_controller(context)).await?;
         self.write_out_tenant_defaults(&request.name, &mut settings);
-        self.write_out_defaults(&mut settings);
+        Self::write_out_defaults(&self.node.settings, &mut settings);
         self.need_bucket("settings", &settings, context).await?;
         self.need_features(&settings, &[], context).await?;
         Box::pin(self.await_initial_features(context)).await;
@@ -117,7 +117,7 @@ impl Admin {
         self.node.check_formed()?;
         Box::pin(self.router.catch_up_with_controller(context)).await?;
         let mut defaults = settings::Settings::new();
-        self.write_out_defaults(&mut defaults);
+        Self::write_out_defaults(&self.node.settings, &mut defaults);
         Ok(v1::GetTopicDefaultsResponse {
             settings: defaults.into_iter().collect(),
         })
@@ -133,8 +133,7 @@ impl Admin {
         }
     }
 
-    pub(super) fn write_out_defaults(&self, topic: &mut settings::Settings) {
-        let cluster = &self.node.settings;
+    pub(crate) fn write_out_defaults(cluster: &config::Settings, topic: &mut settings::Settings) {
         let policy = cluster.get(keys::TOPICS_DEFAULT_CLEANUP_POLICY);
         let defaults = [
             (
@@ -159,7 +158,7 @@ impl Admin {
                 topic.entry(row.name.to_owned()).or_insert(value);
             }
         }
-        settings::write_out_roll(topic, self.node.segment_bytes());
+        settings::write_out_roll(topic, cluster.get(keys::STORAGE_SEGMENT_BYTES));
     }
 
     fn replication_for(&self, name: &str, requested: u32) -> u32 {

@@ -150,6 +150,13 @@ impl LocalNode {
         Arc::clone(&self.shared.in_force.borrow())
     }
 
+    /// This node's settings as they would be with `all` in force.
+    pub(crate) fn settings_under(&self, all: &ClusterSettings) -> Settings {
+        keys::shared().fold(self.settings.own(), |settings, (key, _)| {
+            settings.with(key.path, self.shared_value(all, key).0)
+        })
+    }
+
     /// What `all` puts in force on this node.
     pub fn shared_value(&self, all: &ClusterSettings, key: &Key) -> (String, Source) {
         let own = key.canonical(self.settings.text(key.path).unwrap_or_default());

@@ -284,3 +284,20 @@ fn the_manuals_file_applies() {
     assert_eq!(live.json("user list")[0]["has_password"], true);
     live.ok(&format!("{apply} --prune --dry-run"));
 }
+
+#[test]
+fn pruning_goes_by_the_defaults_that_the_file_sets() {
+    let live = Live::start(1);
+    live.ok("cluster config set topics.default_retention=7d");
+    live.ok("topic create t");
+    for (settings, retention_ms) in [
+        ("{topics.default_retention: 30d}", json!("2592000000")),
+        ("{}", Value::Null),
+    ] {
+        let file = format!("settings: {settings}\ntopics: [{{name: t}}]\n");
+        live.pipe("apply - --prune --yes", &file);
+        live.pipe("apply - --prune --dry-run", &file);
+        let topic = live.json("topic describe t");
+        assert_eq!(topic["settings"]["retention_ms"], retention_ms);
+    }
+}

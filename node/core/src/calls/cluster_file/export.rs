@@ -2,7 +2,6 @@
 
 use super::{Files, queues, settings::or_none, sizes, tenants, to_see, topic_settings};
 use crate::access::Need;
-use futures_util::FutureExt;
 use imprint_node_base::{
     access::{Resource, Right, bindings::Binding, users::Users},
     failure::{Failure, Subreason},
@@ -36,8 +35,7 @@ impl Files<'_> {
             return Err(Failure::invalid("sections", "one of them is unknown"));
         }
         let state = core.router.current_state(context).await?;
-        let defaults = topic_settings::cluster_defaults(core, context).boxed();
-        let defaults = defaults.await?;
+        let defaults = topic_settings::cluster_defaults(core, &state);
         let (users, mut file) = (&state.sections.users, v1::ClusterFile::default());
         for section in wanted {
             match section {

@@ -1,15 +1,14 @@
 //! Compares a topic's settings with those that a file lists, and chooses the ones that an export lists.
 
-use crate::Core;
-use imprint_node_base::{failure::Failure, request::CallContext, support::btree};
+use crate::{Core, admin::Admin};
 use imprint_node_state::controller::{
+    ControllerState,
     configs::{self, Definition},
     settings::{
         self, CLEANUP_POLICY, COMPACTION, Change, PARTITIONER, PROTECTED, RETENTION_BYTES,
         RETENTION_MS, ROWS, SEGMENT_BYTES, Settings, TRANSACTIONS,
     },
 };
-use imprint_proto::v1;
 use std::collections::HashMap;
 
 /// Their defaults come from the nodes' own configuration, which another cluster may not share.
@@ -20,12 +19,11 @@ const ALWAYS_EXPORTED: [&str; 4] = [
     SEGMENT_BYTES.name,
 ];
 
-pub(super) async fn cluster_defaults(
-    core: &Core,
-    context: &CallContext,
-) -> Result<Settings, Failure> {
-    let request = v1::GetTopicDefaultsRequest::default();
-    Ok(btree::map(core.call(request, context).await?.settings))
+pub(super) fn cluster_defaults(core: &Core, state: &ControllerState) -> Settings {
+    let cluster = core.node.settings_under(&state.sections.cluster_settings);
+    let mut defaults = Settings::new();
+    Admin::write_out_defaults(&cluster, &mut defaults);
+    defaults
 }
 
 /// The settings to create a topic with. As on the command line, it starts with transactions.
@@ -146,6 +144,7 @@ pub(super) fn compare(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use imprint_node_base::support::btree;
 
     fn settings_of(words: &str) -> Settings {
         let pairs = words.split(' ').filter_map(|word| word.split_once('='));

@@ -6,7 +6,7 @@ use super::{
     kind_of, note, queues, tenants,
     topic_settings::{self, Compared, value_of},
 };
-use crate::ask_each;
+use crate::{ask_each, users::checked_settings};
 use futures_util::FutureExt;
 use imprint_node_base::{
     access::{Resource, Right},
@@ -18,6 +18,7 @@ use imprint_node_base::{
 use imprint_node_state::controller::{
     ControllerState, TopicRecord,
     configs::DEAD_LETTER_TOPIC,
+    mutation::Mutation,
     protection, redundancy,
     settings::{self, CLEANUP_POLICY, Change, Settings, with_units},
 };
@@ -28,7 +29,7 @@ use std::{collections::BTreeMap, sync::Arc};
 struct Listed<'a> {
     name: &'a str,
     wanted: &'a WantedTopic,
-    /// Of the cluster, and of its tenant as the file leaves that.
+    /// Of the cluster and of its tenant, as the file leaves them.
     defaults: Settings,
     /// An earlier step changes `topics.min_replication`.
     has_new_minimum: bool,
@@ -60,7 +61,12 @@ impl Comparison<'_> {
         of_settings: &[FileDifference],
         mut trial: ControllerState,
     ) -> Result<Ordered, Failure> {
-        let defaults = topic_settings::cluster_defaults(self.core, self.context).await?;
+        for kind in of_settings.iter().filter_map(kind_of) {
+            if let Kind::UpdateClusterConfig(change) = kind {
+                checked_settings(change)?.apply(&mut trial)?;
+            }
+        }
+        let defaults = topic_settings::cluster_defaults(self.core, &trial);
         let listed = self.listed(&defaults, of_settings, &trial);
         let (mut asks, mut early) = (Vec::new(), Vec::new());
         for topic in &listed {

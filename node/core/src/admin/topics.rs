@@ -71,7 +71,7 @@ impl Admin {
         let given = request.settings.into_iter().collect();
         let mut settings = settings::check_name(&request.name)
             .and_then(|()| settings::check_partitions(request.partitions))
-            .and_then(|()| settings::canonical("settings", &given))
+            .and_then(|()| settings::canonical_or_unset("settings", &given))
             .map_err(invalid)?;
         self.check_batch_bytes("settings", &settings)?;
         self.node.check_formed()?;
@@ -79,6 +79,7 @@ impl Admin {
         // The topic keeps the defaults, so they must be current.
         Box::pin(self.router.catch_up_with_controller(context)).await?;
         self.write_out_tenant_defaults(&request.name, &mut settings);
+        settings.retain(|_, value| *value != settings::UNSET);
         Self::write_out_defaults(&self.node.settings, &mut settings);
         self.need_bucket("settings", &settings, context).await?;
         self.need_features(&settings, &[], context).await?;

@@ -176,8 +176,30 @@ pub type Settings = BTreeMap<String, String>;
 /// Checks names and ranges and gives the settings with plain numbers as values. `field` is the
 /// request's field that has them.
 pub fn canonical(field: &str, settings: &Settings) -> Result<Settings, Refusal> {
+    canonical_with(field, settings, |_| false)
+}
+
+/// In place of a value, for a new topic or in a file: the topic lacks the setting, although its tenant has a default. Never stored.
+pub const UNSET: &str = "unset";
+
+/// Whether the setting with this canonical name takes [`UNSET`]. Each of the others has a value that means the same.
+pub fn takes_unset(name: &str) -> bool {
+    name == MAX_BATCH_BYTES.name || config(name).is_some_and(|config| config.row.is_none())
+}
+
+/// As [`canonical`], but [`UNSET`] stays.
+pub fn canonical_or_unset(field: &str, settings: &Settings) -> Result<Settings, Refusal> {
+    canonical_with(field, settings, takes_unset)
+}
+
+fn canonical_with(
+    field: &str,
+    settings: &Settings,
+    takes_unset: fn(&str) -> bool,
+) -> Result<Settings, Refusal> {
     let mut canonical = BTreeMap::new();
     for (name, value) in settings {
+        let is_unset = value == UNSET;
         let field = format!("{field}.{name}");
         let (name, value) = match given_config(name) {
             Some(config) => (config.key(), config.check(value)),
@@ -185,7 +207,10 @@ pub fn canonical(field: &str, settings: &Settings) -> Result<Settings, Refusal> 
                 known(&field, name).map(|row| (row.name.to_owned(), row.kind.canonical(value)))?
             }
         };
-        let value = value.map_err(|problem| refuse(&field, problem))?;
+        let value = match is_unset && takes_unset(&name) {
+            true => UNSET.to_owned(),
+            false => value.map_err(|problem| refuse(&field, problem))?,
+        };
         if canonical.insert(name.clone(), value).is_some() {
             return Err(refuse(field, format!("{name} is set twice")));
         }

@@ -301,3 +301,21 @@ fn pruning_goes_by_the_defaults_that_the_file_sets() {
         assert_eq!(topic["settings"]["retention_ms"], retention_ms);
     }
 }
+
+#[test]
+fn a_topic_that_is_older_than_its_tenant_gains_none_of_its_defaults() {
+    let (source, target) = (Live::start(1), Live::start(1));
+    source.ok("topic create team-old");
+    source.ok("tenant set team- --default max.message.bytes=64KiB --default min.insync.replicas=1 --default retention.ms=1d");
+    let file = source.ok("export");
+    source.pipe("apply - --prune --dry-run", &file);
+    target.pipe("apply -", &file);
+    assert_eq!(target.ok("export"), file);
+    let limit = || target.json("topic describe team-old")["settings"]["max_batch_bytes"].clone();
+    assert_eq!(limit(), Value::Null);
+
+    target.ok("topic alter team-old --set max.message.bytes=32KiB");
+    assert_eq!(limit(), "32768");
+    target.pipe("apply -", &file);
+    assert_eq!(target.ok("export"), file);
+}

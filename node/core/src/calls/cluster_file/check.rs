@@ -159,7 +159,7 @@ fn topic(
     let wanted = WantedTopic {
         partitions: one.partitions,
         replication: Some(one.replicas).filter(|replicas| *replicas > 0),
-        settings: settings::canonical("config", &config)?,
+        settings: settings::canonical_or_unset("config", &config)?,
     };
     settings::check_units("config", &config)?;
     Ok((one.name.clone(), wanted))

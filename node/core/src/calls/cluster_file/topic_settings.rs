@@ -6,7 +6,7 @@ use imprint_node_state::controller::{
     configs::{self, Definition},
     settings::{
         self, CLEANUP_POLICY, COMPACTION, Change, PARTITIONER, PROTECTED, RETENTION_BYTES,
-        RETENTION_MS, ROWS, SEGMENT_BYTES, Settings, TRANSACTIONS,
+        RETENTION_MS, ROWS, SEGMENT_BYTES, Settings, TRANSACTIONS, UNSET,
     },
 };
 use std::collections::HashMap;
@@ -40,6 +40,7 @@ pub(super) fn for_creation(listed: &Settings, defaults: &Settings) -> Settings {
 pub(super) fn of_new(listed: &Settings, defaults: &Settings) -> Settings {
     let mut new = defaults.clone();
     new.extend(for_creation(listed, defaults));
+    new.retain(|_, value| *value != UNSET);
     settings::write_out_initial(&mut new, |_| true);
     new
 }
@@ -83,7 +84,12 @@ pub(super) fn exported(stored: &Settings, defaults: &Settings) -> HashMap<String
         let config = kafka_config(name).filter(|config| config.row.is_none())?;
         Some((config.name.to_owned(), value.clone()))
     });
-    own.chain(kafkas).collect()
+    let lacking = defaults.keys().filter_map(|name| {
+        let is_lacking = !stored.contains_key(name) && settings::takes_unset(name);
+        let name = name.trim_start_matches(configs::PREFIX);
+        is_lacking.then(|| (name.to_owned(), UNSET.to_owned()))
+    });
+    own.chain(kafkas).chain(lacking).collect()
 }
 
 pub(super) struct Compared {
@@ -104,7 +110,11 @@ pub(super) fn compare(
 ) -> Compared {
     let new = of_new(listed, defaults);
     let (mut set, mut unset, mut unlisted) = (listed.clone(), Vec::new(), Settings::new());
+    set.retain(|_, value| *value != UNSET);
     for (name, value) in stored {
+        if listed.get(name).is_some_and(|value| value == UNSET) {
+            unset.push(name.clone());
+        }
         if listed.contains_key(name)
             || is_derived(name)
             || value_of(&new, name) == Some(value.as_str())

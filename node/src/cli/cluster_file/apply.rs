@@ -165,7 +165,7 @@ fn ask(context: &Context, entries: &[Entry], shown: &str, yes: bool) -> Result<(
 
 /// Stops at the first failure, since later steps may rely on it.
 async fn take_steps(context: &Context, entries: &mut [Entry]) -> Failures {
-    let (admin, mut failures) = (context.admin(), Failures::new());
+    let mut failures = Failures::new();
     let mut due = Vec::from_iter(
         entries
             .iter_mut()
@@ -173,8 +173,11 @@ async fn take_steps(context: &Context, entries: &mut [Entry]) -> Failures {
     );
     for run in due.chunk_by_mut(|one, next| one.creates_topic() && next.creates_topic()) {
         for some in run.chunks_mut(CREATED_AT_A_TIME) {
-            let steps = Vec::from_iter(some.iter().filter_map(|one| one.difference.step.clone()));
-            let results = join_all(steps.into_iter().map(|step| admin.apply_step(step))).await;
+            let mut steps = Vec::new();
+            for step in some.iter().filter_map(|one| one.difference.step.as_ref()) {
+                steps.push(super::take_step(context, step));
+            }
+            let results = join_all(steps).await;
             for (entry, result) in some.iter_mut().zip(results) {
                 match result {
                     Ok(mut warnings) => {

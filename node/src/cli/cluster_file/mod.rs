@@ -16,9 +16,12 @@ use imprint_node_core::calls::cluster_file::check_file;
 use prost::Message;
 use std::io::{self, Write};
 use std::path::Path;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 /// What a node takes in one request.
 const MAX_REQUEST_BYTES: usize = 4 << 20;
+const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// `imprint export`.
 #[derive(Debug, Args)]
@@ -54,7 +57,7 @@ pub async fn export(context: &Context, args: ExportArgs) -> Result<(), CliError>
 fn explained(error: ClientError) -> CliError {
     match error.code() {
         Code::Unimplemented => CliError::Unusable(format!(
-            "{} is too old for this command: upgrade it first. Nothing was changed",
+            "{} is too old for this command: upgrade it first, or wait for its upgrade with --timeout. Nothing was changed",
             error.server()
         )),
         _ => error.into(),
@@ -76,10 +79,45 @@ pub(super) async fn compare(
         );
         return Err(mistake_in(path, &problem));
     }
-    let compared = context.admin().compare_cluster(request).await;
+    let admin = context.admin();
+    let compared = once_upgraded(context, || admin.compare_cluster(request.clone())).await;
     let compared = compared.map_err(explained)?;
     topic::warn(&compared.warnings);
     Ok(compared.differences)
+}
+
+/// Returns the step's warnings.
+pub(super) async fn take_step(
+    context: &Context,
+    step: &v1::FileStep,
+) -> Result<Vec<String>, ClientError> {
+    let admin = context.admin();
+    once_upgraded(context, || admin.apply_step(step.clone())).await
+}
+
+/// Repeats a call that the node does not know, for as long as `--timeout` says. The chart's jobs can run during a rolling upgrade.
+async fn once_upgraded<T, F: Future<Output = Result<T, ClientError>>>(
+    context: &Context,
+    call: impl Fn() -> F,
+) -> Result<T, ClientError> {
+    let deadline = Instant::now() + context.timeout.unwrap_or_default();
+    let mut is_said = false;
+    loop {
+        let error = match call().await {
+            Err(error) if error.code() == Code::Unimplemented => error,
+            result => return result,
+        };
+        if Instant::now() + ASK_AGAIN_AFTER >= deadline {
+            return Err(error);
+        }
+        if !std::mem::replace(&mut is_said, true) {
+            let server = error.server();
+            output::say(&format!(
+                "waiting for the upgrade of {server}, until --timeout"
+            ));
+        }
+        sleep(ASK_AGAIN_AFTER).await;
+    }
 }
 
 /// Why a difference has no step.

@@ -121,7 +121,7 @@ async fn apply(
         }
         done.warnings.extend(match args.dry_run {
             true => difference.warnings.clone(),
-            false => context.admin().apply_step(step.clone()).await?,
+            false => cluster_file::take_step(context, step).await?,
         });
         done.changes.push(change);
     }

@@ -2,6 +2,7 @@
 
 use super::meanwhile::{assert_ended, confirm_after};
 use super::*;
+use tokio_stream::wrappers::TcpListenerStream;
 
 const PASSWORD: &str = "correct horse";
 
@@ -318,4 +319,45 @@ fn a_topic_that_is_older_than_its_tenant_gains_none_of_its_defaults() {
     assert_eq!(limit(), "32768");
     target.pipe("apply -", &file);
     assert_eq!(target.ok("export"), file);
+}
+
+#[test]
+fn topic_apply_names_a_node_that_is_too_old_and_waits_for_it_with_a_timeout() {
+    let (live, file) = (Live::start(1), tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(&file, "[{name: t}]").unwrap();
+    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    port.set_nonblocking(true).unwrap();
+    let (address, shared) = (port.local_addr().unwrap(), port.try_clone().unwrap());
+    let old_node = tokio::runtime::Runtime::new().unwrap();
+    old_node.spawn(async move {
+        let incoming = TcpListenerStream::new(tokio::net::TcpListener::from_std(shared).unwrap());
+        let (_, health) = tonic_health::server::health_reporter();
+        let server = tonic::transport::Server::builder().add_service(health);
+        server.serve_with_incoming(incoming).await.unwrap();
+    });
+    let apply = || {
+        let mut command = live.command(&format!("topic apply {}", file.path().display()));
+        command.env("IMPRINT_SERVER", address.to_string());
+        command
+    };
+    let at_once = apply().env_remove("IMPRINT_TIMEOUT").output().unwrap();
+    assert_reports(&at_once, 1, "is too old for this command");
+
+    let mut job = apply().stderr(Stdio::piped()).spawn().unwrap();
+    let mut said = std::io::BufRead::lines(std::io::BufReader::new(job.stderr.take().unwrap()));
+    let has_waited = said.any(|line| line.unwrap().contains("waiting for the upgrade"));
+    drop(old_node);
+    let new_node = live.server.clone();
+    live.runtime.spawn(async move {
+        let port = tokio::net::TcpListener::from_std(port).unwrap();
+        while let Ok((mut client, _)) = port.accept().await {
+            let mut node = tokio::net::TcpStream::connect(&new_node).await.unwrap();
+            tokio::spawn(
+                async move { tokio::io::copy_bidirectional(&mut client, &mut node).await },
+            );
+        }
+    });
+    let ended = job.wait().unwrap();
+    assert!(has_waited && ended.success(), "{:?}", Vec::from_iter(said));
+    assert_eq!(names(&live, "topics"), ["t"]);
 }

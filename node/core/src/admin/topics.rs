@@ -8,7 +8,7 @@ use crate::{
 };
 use imprint_node_base::{
     access::{Resource, Right},
-    config::keys,
+    config::{self, keys},
     failure::{Failure, Subreason},
     request::CallContext,
 };
@@ -71,7 +71,7 @@ impl Admin {
         let given = request.settings.into_iter().collect();
         let mut settings = settings::check_name(&request.name)
             .and_then(|()| settings::check_partitions(request.partitions))
-            .and_then(|()| settings::canonical("settings", &given))
+            .and_then(|()| settings::canonical_or_unset("settings", &given))
             .map_err(invalid)?;
         self.check_batch_bytes("settings", &settings)?;
         self.node.check_formed()?;
@@ -79,7 +79,8 @@ impl Admin {
         // The topic keeps the defaults, so they must be current.
         Box::pin(self.router.catch_up_with_controller(context)).await?;
         self.write_out_tenant_defaults(&request.name, &mut settings);
-        self.write_out_defaults(&mut settings);
+        settings.retain(|_, value| *value != settings::UNSET);
+        Self::write_out_defaults(&self.node.settings, &mut settings);
         self.need_bucket("settings", &settings, context).await?;
         self.need_features(&settings, &[], context).await?;
         Box::pin(self.await_initial_features(context)).await;
@@ -117,7 +118,7 @@ impl Admin {
         self.node.check_formed()?;
         Box::pin(self.router.catch_up_with_controller(context)).await?;
         let mut defaults = settings::Settings::new();
-        self.write_out_defaults(&mut defaults);
+        Self::write_out_defaults(&self.node.settings, &mut defaults);
         Ok(v1::GetTopicDefaultsResponse {
             settings: defaults.into_iter().collect(),
         })
@@ -133,8 +134,7 @@ impl Admin {
         }
     }
 
-    pub(super) fn write_out_defaults(&self, topic: &mut settings::Settings) {
-        let cluster = &self.node.settings;
+    pub(crate) fn write_out_defaults(cluster: &config::Settings, topic: &mut settings::Settings) {
         let policy = cluster.get(keys::TOPICS_DEFAULT_CLEANUP_POLICY);
         let defaults = [
             (
@@ -159,7 +159,7 @@ impl Admin {
                 topic.entry(row.name.to_owned()).or_insert(value);
             }
         }
-        settings::write_out_roll(topic, self.node.segment_bytes());
+        settings::write_out_roll(topic, cluster.get(keys::STORAGE_SEGMENT_BYTES));
     }
 
     fn replication_for(&self, name: &str, requested: u32) -> u32 {

@@ -1,15 +1,14 @@
 //! Compares a topic's settings with those that a file lists, and chooses the ones that an export lists.
 
-use crate::Core;
-use imprint_node_base::{failure::Failure, request::CallContext, support::btree};
+use crate::{Core, admin::Admin};
 use imprint_node_state::controller::{
+    ControllerState,
     configs::{self, Definition},
     settings::{
         self, CLEANUP_POLICY, COMPACTION, Change, PARTITIONER, PROTECTED, RETENTION_BYTES,
-        RETENTION_MS, ROWS, SEGMENT_BYTES, Settings, TRANSACTIONS,
+        RETENTION_MS, ROWS, SEGMENT_BYTES, Settings, TRANSACTIONS, UNSET,
     },
 };
-use imprint_proto::v1;
 use std::collections::HashMap;
 
 /// Their defaults come from the nodes' own configuration, which another cluster may not share.
@@ -20,12 +19,11 @@ const ALWAYS_EXPORTED: [&str; 4] = [
     SEGMENT_BYTES.name,
 ];
 
-pub(super) async fn cluster_defaults(
-    core: &Core,
-    context: &CallContext,
-) -> Result<Settings, Failure> {
-    let request = v1::GetTopicDefaultsRequest::default();
-    Ok(btree::map(core.call(request, context).await?.settings))
+pub(super) fn cluster_defaults(core: &Core, state: &ControllerState) -> Settings {
+    let cluster = core.node.settings_under(&state.sections.cluster_settings);
+    let mut defaults = Settings::new();
+    Admin::write_out_defaults(&cluster, &mut defaults);
+    defaults
 }
 
 /// The settings to create a topic with. As on the command line, it starts with transactions.
@@ -42,6 +40,7 @@ pub(super) fn for_creation(listed: &Settings, defaults: &Settings) -> Settings {
 pub(super) fn of_new(listed: &Settings, defaults: &Settings) -> Settings {
     let mut new = defaults.clone();
     new.extend(for_creation(listed, defaults));
+    new.retain(|_, value| *value != UNSET);
     settings::write_out_initial(&mut new, |_| true);
     new
 }
@@ -85,7 +84,12 @@ pub(super) fn exported(stored: &Settings, defaults: &Settings) -> HashMap<String
         let config = kafka_config(name).filter(|config| config.row.is_none())?;
         Some((config.name.to_owned(), value.clone()))
     });
-    own.chain(kafkas).collect()
+    let lacking = defaults.keys().filter_map(|name| {
+        let is_lacking = !stored.contains_key(name) && settings::takes_unset(name);
+        let name = name.trim_start_matches(configs::PREFIX);
+        is_lacking.then(|| (name.to_owned(), UNSET.to_owned()))
+    });
+    own.chain(kafkas).chain(lacking).collect()
 }
 
 pub(super) struct Compared {
@@ -106,7 +110,11 @@ pub(super) fn compare(
 ) -> Compared {
     let new = of_new(listed, defaults);
     let (mut set, mut unset, mut unlisted) = (listed.clone(), Vec::new(), Settings::new());
+    set.retain(|_, value| *value != UNSET);
     for (name, value) in stored {
+        if listed.get(name).is_some_and(|value| value == UNSET) {
+            unset.push(name.clone());
+        }
         if listed.contains_key(name)
             || is_derived(name)
             || value_of(&new, name) == Some(value.as_str())
@@ -146,6 +154,7 @@ pub(super) fn compare(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use imprint_node_base::support::btree;
 
     fn settings_of(words: &str) -> Settings {
         let pairs = words.split(' ').filter_map(|word| word.split_once('='));

@@ -24,8 +24,8 @@ impl Tenants {
     /// Creates a tenant or replaces its whole definition, or with `dry_run` only checks it. Returns its canonical spelling.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT`, `FEATURE_INACTIVE` before logical version 9, or one of the [common errors](ClientError#common-errors).
-    /// Repeating the call is safe.
+    /// `INVALID_ARGUMENT`, `STALE` if `expected_revision` is outdated, `FEATURE_INACTIVE` before logical version 9, or one of the
+    /// [common errors](ClientError#common-errors). Repeating the call is safe.
     pub async fn set(
         &self,
         request: v1::SetTenantRequest,

@@ -6,12 +6,15 @@ use super::output::{self, or_dash, table};
 use super::{topic, units};
 use clap::{Args, Subcommand};
 use imprint_client::v1::{self, Figure, TenantState};
-use imprint_node_base::failure::Subreason;
+use imprint_node_base::failure::{Reason, Subreason};
 use imprint_node_base::support::figure;
 use imprint_node_state::controller::settings::{Change, NONE, Settings};
 use imprint_node_state::retention::format;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+/// How often `set` starts over when others change the tenant at the same time.
+const MAX_ATTEMPTS: u32 = 10;
 
 /// What to do with tenants.
 #[derive(Debug, Subcommand)]
@@ -98,25 +101,18 @@ pub async fn run(context: &Context, command: TenantCommand) -> Result<(), CliErr
 }
 
 async fn set(context: &Context, args: SetArgs) -> Result<(), CliError> {
-    let (tenants, dry_run) = (context.client.tenants(), args.dry_run);
-    let before = match tenants.describe(&args.prefix).await {
-        Err(error) if error.reason() == Some(Subreason::TenantNotFound.name()) => None,
-        found => found?.tenant,
+    let (dry_run, mut attempts) = (args.dry_run, 1);
+    let response = loop {
+        let request = edit_stored(context, &args).await?;
+        match context.client.tenants().set(request).await {
+            Err(error)
+                if error.reason() == Some(Reason::Stale.name()) && attempts < MAX_ATTEMPTS =>
+            {
+                attempts += 1
+            }
+            result => break result?,
+        }
     };
-    let before = before.unwrap_or_default();
-    let tenant = v1::Tenant {
-        prefix: args.prefix,
-        max_bytes: args.max_bytes.map_or(before.max_bytes, |it| it.0),
-        max_partitions: args.max_partitions.map_or(before.max_partitions, |it| it.0),
-        min_replication: args.min_replication.unwrap_or(before.min_replication),
-        default_settings: edited(before.default_settings, args.default, &args.unset_default)?,
-        allowed_settings: edited(before.allowed_settings, args.allow, &args.allow_any)?,
-    };
-    let request = v1::SetTenantRequest {
-        tenant: Some(tenant),
-        dry_run,
-    };
-    let response = tenants.set(request).await?;
     topic::warn(&response.warnings);
     let tenant = response.tenant.unwrap_or_default();
     let mut value = definition_value(&tenant);
@@ -129,15 +125,39 @@ async fn set(context: &Context, args: SetArgs) -> Result<(), CliError> {
     })
 }
 
+/// The request that changes the named parts of the tenant as it is now.
+async fn edit_stored(context: &Context, args: &SetArgs) -> Result<v1::SetTenantRequest, CliError> {
+    let stored = match context.client.tenants().describe(&args.prefix).await {
+        Err(error) if error.reason() == Some(Subreason::TenantNotFound.name()) => {
+            v1::TenantUsage::default()
+        }
+        found => found?,
+    };
+    let before = definition_of(&stored);
+    let tenant = v1::Tenant {
+        prefix: args.prefix.clone(),
+        max_bytes: args.max_bytes.map_or(before.max_bytes, |it| it.0),
+        max_partitions: args.max_partitions.map_or(before.max_partitions, |it| it.0),
+        min_replication: args.min_replication.unwrap_or(before.min_replication),
+        default_settings: edited(before.default_settings, &args.default, &args.unset_default)?,
+        allowed_settings: edited(before.allowed_settings, &args.allow, &args.allow_any)?,
+    };
+    Ok(v1::SetTenantRequest {
+        tenant: Some(tenant),
+        dry_run: args.dry_run,
+        expected_revision: Some(stored.revision),
+    })
+}
+
 /// Sets and removes entries, by a setting's own name or Kafka's.
 fn edited(
     mut entries: HashMap<String, String>,
-    set: Vec<(String, String)>,
+    set: &[(String, String)],
     unset: &[String],
 ) -> Result<HashMap<String, String>, CliError> {
     let mut named = BTreeSet::new();
     let removals = unset.iter().map(|name| (name.clone(), None));
-    let additions = set.into_iter().map(|(name, value)| (name, Some(value)));
+    let additions = set.iter().cloned().map(|(name, value)| (name, Some(value)));
     for (name, value) in removals.chain(additions) {
         let change = Change::check(&Settings::new(), &[name]);
         let change = change.map_err(|refusal| CliError::Usage(refusal.problem))?;

@@ -34,9 +34,13 @@ impl Admin {
             tenant: Some(spec.to_wire()),
             warnings: self.tenant_warnings(&state, &spec, &usage),
         };
-        let sizes = usage.sizes();
+        let set = SetTenant {
+            spec,
+            sizes: usage.sizes(),
+            expected_revision: request.expected_revision,
+        };
         self.control
-            .mutate_or_preview(SetTenant { spec, sizes }, request.dry_run, context)
+            .mutate_or_preview(set, request.dry_run, context)
             .await?;
         Ok(response)
     }
@@ -182,5 +186,6 @@ fn summary_of(state: &ControllerState, tenant: &TenantRecord, usage: &Usage) -> 
         topics: state.topics_under(&spec.prefix).count() as u64,
         state: shown.into(),
         topic_usage: Vec::new(),
+        revision: tenant.revision,
     }
 }

@@ -12,7 +12,7 @@ async fn set_limit(cluster: &FakeCluster, max_bytes: u64) -> Vec<String> {
             max_bytes: Some(max_bytes),
             ..Default::default()
         }),
-        dry_run: false,
+        ..Default::default()
     };
     let response = cluster.core(2).call(request, &context()).await;
     response.expect("set").warnings

@@ -71,3 +71,14 @@ fn health_warns_of_a_nearly_full_tenant_and_fails_for_a_full_one() {
     assert!(report.contains("tenant \"a.\" is full"), "{report}");
     assert_eq!(live.ok("consume a.t -e"), "kept\nthe last\n");
 }
+
+#[test]
+fn concurrent_edits_all_take_effect() {
+    let live = Live::start(1);
+    live.shell(
+        "for flag in max-bytes=1000 max-partitions=2 min-replication=1; do imprint tenant set a. --$flag & done; wait",
+    );
+    let tenant = live.json("tenant describe a.");
+    let limits = ["max_bytes", "max_partitions", "min_replication"].map(|it| tenant[it].as_u64());
+    assert_eq!(limits, [1000, 2, 1].map(Some));
+}

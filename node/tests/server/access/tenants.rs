@@ -10,7 +10,7 @@ fn limits(prefix: &str) -> v1::SetTenantRequest {
             max_partitions: Some(5),
             ..Default::default()
         }),
-        dry_run: false,
+        ..Default::default()
     }
 }
 

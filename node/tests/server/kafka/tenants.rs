@@ -18,7 +18,7 @@ async fn set_tenant(broker: &Broker, tenant: v1::Tenant) {
             prefix: "a.".into(),
             ..tenant
         }),
-        dry_run: false,
+        ..Default::default()
     };
     broker.client.tenants().set(request).await.expect("set");
 }

@@ -118,14 +118,22 @@ impl Comparison<'_> {
         };
         let details = changed_values(&fields(before.as_ref()), &fields(Some(&after)));
         let mut draft = Draft::new(FileSection::Tenants, &after.prefix, effect, details);
+        let expected_revision = Some(self.state.sections.tenants.revision_of(&after.prefix));
         let request = |dry_run| v1::SetTenantRequest {
             tenant: Some(after.clone()),
             dry_run,
+            expected_revision,
         };
         let (kind, preview) = (Kind::SetTenant(request(false)), request(true));
         let tried = self.check_step(&kind).and_then(|()| {
             let (spec, sizes) = (TenantSpec::try_from(after)?, BTreeMap::new());
-            SetTenant { spec, sizes }.apply(trial).map(drop)
+            SetTenant {
+                spec,
+                sizes,
+                expected_revision: None,
+            }
+            .apply(trial)
+            .map(drop)
         });
         if let Err(failure) = tried {
             return draft.refused(failure);

@@ -16,7 +16,7 @@ pub use spec::{TenantSpec, check_prefix};
 
 use super::{ControllerState, TopicRecord, mutation::Mutation, settings::Settings};
 use crate::{
-    failure::{Failure, Subreason},
+    failure::{Failure, Reason, Subreason},
     support::suggest::suggest,
     version::TENANTS,
 };
@@ -31,6 +31,8 @@ envelope! {
     #[derive(Debug, Clone, Default, PartialEq)]
     pub struct Tenants: version 0, compat 0 {
         by_prefix: BTreeMap<String, TenantRecord>,
+        /// One count for all, so that a tenant that is deleted and set again repeats no revision.
+        last_revision: u64,
     }
 }
 
@@ -38,6 +40,7 @@ envelope! {
     #[derive(Debug, Clone, PartialEq)]
     pub struct TenantRecord: version 0, compat 0 {
         spec: TenantSpec,
+        revision: u64,
         /// By partition id, the bytes that were last recorded. Empty without `max_bytes`.
         sizes: BTreeMap<u64, u64>,
         /// Their sum, which each write needs.
@@ -52,6 +55,8 @@ envelope! {
         spec: TenantSpec,
         /// Measured just before, so that a new limit meets no old sizes.
         sizes: BTreeMap<u64, u64>,
+        /// The revision that was edited, or 0 if there was no tenant.
+        expected_revision: Option<u64>,
     }
 }
 
@@ -66,7 +71,15 @@ impl Mutation for SetTenant {
 
     fn apply(self, state: &mut ControllerState) -> Result<Bytes, Failure> {
         let prefix = self.spec.prefix.clone();
-        let all = &mut Arc::make_mut(&mut state.sections.tenants).by_prefix;
+        let tenants = Arc::make_mut(&mut state.sections.tenants);
+        let (revision, all) = (tenants.revision_of(&prefix), &mut tenants.by_prefix);
+        // A retry finds its own definition.
+        if self.expected_revision.is_some_and(|it| it != revision)
+            && all.get(&prefix).is_none_or(|it| it.spec != self.spec)
+        {
+            let message = format!("tenant {prefix:?} was changed meanwhile; try again");
+            return Err(Failure::new(Reason::Stale, message));
+        }
         let overlaps = |other: &&String| {
             **other != prefix && (other.starts_with(&prefix) || prefix.starts_with(other.as_str()))
         };
@@ -80,7 +93,9 @@ impl Mutation for SetTenant {
             let problem = format!("the cluster has {MAX_TENANTS} tenants, which is the limit");
             return Err(Failure::invalid("prefix", problem));
         }
-        all.insert(prefix, TenantRecord::new(self.spec, self.sizes));
+        tenants.last_revision += 1;
+        let tenant = TenantRecord::new(self.spec, tenants.last_revision, self.sizes);
+        all.insert(prefix, tenant);
         Ok(Bytes::new())
     }
 }
@@ -97,12 +112,17 @@ impl Mutation for DeleteTenant {
 }
 
 impl TenantRecord {
-    fn new(spec: TenantSpec, mut sizes: BTreeMap<u64, u64>) -> Self {
+    fn new(spec: TenantSpec, revision: u64, mut sizes: BTreeMap<u64, u64>) -> Self {
         if spec.max_bytes.is_none() {
             sizes.clear();
         }
         let bytes = sizes.values().copied().fold(0, u64::saturating_add);
-        Self { spec, sizes, bytes }
+        Self {
+            spec,
+            revision,
+            sizes,
+            bytes,
+        }
     }
 
     /// By the recorded sizes, which are those that writers go by.
@@ -117,6 +137,11 @@ impl Tenants {
         let up_to_topic = (Bound::Unbounded, Bound::Included(topic));
         let (prefix, tenant) = self.by_prefix.range::<str, _>(up_to_topic).next_back()?;
         topic.starts_with(prefix.as_str()).then_some(tenant)
+    }
+
+    /// 0 if no tenant has this prefix.
+    pub fn revision_of(&self, prefix: &str) -> u64 {
+        self.by_prefix.get(prefix).map_or(0, |it| it.revision)
     }
 
     /// The tenant with exactly this prefix.

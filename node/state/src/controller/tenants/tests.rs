@@ -45,8 +45,21 @@ fn tenant(prefix: &str) -> v1::Tenant {
 }
 
 fn set(state: &mut ControllerState, tenant: v1::Tenant) -> Result<Bytes, Failure> {
+    edit(state, tenant, None)
+}
+
+fn edit(
+    state: &mut ControllerState,
+    tenant: v1::Tenant,
+    expected_revision: Option<u64>,
+) -> Result<Bytes, Failure> {
     let (spec, sizes) = (TenantSpec::try_from(tenant)?, BTreeMap::new());
-    SetTenant { spec, sizes }.apply(state)
+    SetTenant {
+        spec,
+        sizes,
+        expected_revision,
+    }
+    .apply(state)
 }
 
 fn new_topic(name: &str, settings: &str) -> CreateTopic {
@@ -96,6 +109,28 @@ fn a_topic_has_at_most_one_tenant() {
     ] {
         let found = state.sections.tenants.of(topic);
         assert_eq!(found.map(|it| it.spec.prefix.as_str()), expected);
+    }
+}
+
+#[test]
+fn an_edit_of_an_older_revision_is_refused_unless_it_is_a_retry() {
+    let mut state = cluster();
+    let limited = |most| v1::Tenant {
+        max_partitions: Some(most),
+        ..tenant("a.")
+    };
+    edit(&mut state, limited(1), Some(0)).expect("it is new");
+    edit(&mut state, limited(1), Some(0)).expect("a retry");
+    let lost = edit(&mut state, limited(2), Some(0)).expect_err("it exists");
+    assert_eq!(lost.reason, Reason::Stale);
+    let read = Some(state.sections.tenants.revision_of("a."));
+    edit(&mut state, limited(2), read).expect("it is current");
+    let prefix = "a.".to_owned();
+    DeleteTenant { prefix }.apply(&mut state).expect("deleted");
+    for most in 3..6 {
+        let lost = edit(&mut state, limited(9), read).expect_err("it has changed");
+        assert_eq!(lost.reason, Reason::Stale);
+        set(&mut state, limited(most)).expect("set");
     }
 }
 

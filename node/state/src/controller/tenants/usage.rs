@@ -64,7 +64,7 @@ impl Mutation for RecordUsage {
         let all = &mut Arc::make_mut(&mut state.sections.tenants).by_prefix;
         for (prefix, sizes) in self.sizes {
             if let Some(tenant) = all.get_mut(&prefix) {
-                *tenant = TenantRecord::new(tenant.spec.clone(), sizes);
+                *tenant = TenantRecord::new(tenant.spec.clone(), tenant.revision, sizes);
             }
         }
         Ok(Bytes::new())

@@ -4,6 +4,7 @@ mod cluster_settings;
 pub(super) mod mirror_board;
 pub(crate) mod read_limits;
 mod runtime_delays;
+mod tenants;
 
 use super::{CONTROLLER, CoreParts, access::Access};
 use imprint_node_base::{
@@ -25,8 +26,12 @@ use imprint_raft::{
     disk::{Io, offloaded},
     panics,
 };
+use parking_lot::RwLock;
 use read_limits::ReadLimits;
-use std::sync::{Arc, OnceLock};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, OnceLock},
+};
 use tokio::sync::watch;
 
 /// The fact that tells a replica that is out of service from one that is merely not open yet.
@@ -46,6 +51,8 @@ pub struct LocalNode {
     pub(crate) duties: super::duties::Board,
     pub tiering: imprint_node_state::tiering::Board,
     pub mirrors: mirror_board::Board,
+    /// The tenants that this node has found full while the controller does not answer. By revision, so a new limit holds at once.
+    pub(crate) overrun_tenants: RwLock<BTreeSet<u64>>,
     pub turns: Turns,
     pub(crate) read_limits: ReadLimits,
     pub runtime_delays: runtime_delays::RuntimeDelays,
@@ -81,6 +88,7 @@ impl LocalNode {
             duties: Default::default(),
             tiering: Default::default(),
             mirrors: Default::default(),
+            overrun_tenants: RwLock::default(),
             turns: Turns::default(),
             read_limits: ReadLimits::new(settings),
             runtime_delays: Default::default(),

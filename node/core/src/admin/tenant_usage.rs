@@ -7,8 +7,14 @@ use imprint_node_state::controller::{
     ControllerState,
     tenants::usage::{RecordUsage, ReplicaSize, SizeQuery, SizeReport, Usage},
 };
-use imprint_proto::ids::{GroupId, NodeId};
-use std::{collections::BTreeMap, time::Duration};
+use imprint_proto::{
+    ids::{GroupId, NodeId},
+    v1::TenantState,
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// A node that takes longer counts as down for this measurement.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -40,6 +46,27 @@ impl Admin {
             self.control.mutate(record, &context).await?;
         }
         Ok(())
+    }
+
+    /// Bounds the tenants while the controller cannot: notes those that are full by this node's replicas and the recorded sizes
+    /// of the other partitions. That count is rough, so it holds only while the controller does not answer.
+    pub(crate) async fn note_overruns(&self) {
+        let (state, mut overrun) = (self.node.controller(), BTreeSet::new());
+        for (prefix, tenant) in &state.sections.tenants.by_prefix {
+            if tenant.spec.max_bytes.is_none() || tenant.state() == TenantState::Full {
+                continue;
+            }
+            let query = queries_for(&state, &[prefix.as_str()]).remove(&self.node.node_id());
+            let own = self.size_report(&query.unwrap_or_default()).await;
+            let bytes = Usage::of(&state, prefix, &[own]).total().value;
+            if tenant.spec.state_at(bytes.unwrap_or(0)) == TenantState::Full {
+                overrun.insert(tenant.revision);
+            }
+        }
+        if !overrun.is_empty() && self.router.confirm().await.is_ok() {
+            overrun.clear();
+        }
+        *self.node.overrun_tenants.write() = overrun;
     }
 
     /// The reports of the nodes that answer, about the topics with these prefixes. It wakes no Raft group.

@@ -13,7 +13,7 @@ use imprint_node_state::{
     tiering::{wants_uploads, writable_prefix},
 };
 use imprint_raft::disk::SpaceLevel;
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// By then a node has looked at its disk, and told the others.
@@ -60,8 +60,8 @@ impl DiskGuard {
         topic: &TopicRecord,
         replica: &dyn Replica,
     ) -> Result<Allowance, Failure> {
-        let tenants = Arc::clone(&self.node.controller().sections.tenants);
-        tenants.check_space(&topic.name)?;
+        self.node
+            .check_tenant_space(&self.node.controller(), &topic.name)?;
         let Some(history) = replica.history().filter(|_| self.shrinks(topic)) else {
             return self.check_room(replica).map(|()| Allowance::UpTo(u64::MAX));
         };

@@ -83,7 +83,7 @@ impl Produce {
         let topic = &target.found.topic.name;
         let (mirrors, is_tenant_full) = {
             let state = self.node.controller.borrow();
-            let is_full = state.sections.tenants.full(topic).is_some();
+            let is_full = self.node.check_tenant_space(&state, topic).is_err();
             (Arc::clone(&state.sections.mirrors), is_full)
         };
         let batch = self

@@ -26,7 +26,7 @@ impl Produce {
     ) -> Result<(), Failure> {
         let brief = questions(context).within(CATCH_UP_WITHIN);
         _ = self.router.catch_up_with_controller(&brief).await;
-        let result = self.node.controller().sections.tenants.check_space(topic);
+        let result = self.node.check_tenant_space(&self.node.controller(), topic);
         if result.is_ok() || batch.producer().is_none() {
             return result;
         }

@@ -19,6 +19,7 @@ pub(super) async fn run(core: Arc<Core>) {
             tracing::warn!(%error, "could not record what tenants store; retrying");
         }
         has_failed = failure.is_some();
+        core.admin.note_overruns().await;
         timers::pause(MEASURE_EVERY).await;
     }
 }

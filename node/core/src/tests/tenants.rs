@@ -128,3 +128,23 @@ async fn a_node_that_is_down_does_not_lower_the_usage() {
     let last_known = v1::Figure::at_least(limit, v1::Missing::Unavailable);
     assert_eq!(usage(&cluster).await, (last_known, v1::TenantState::Full));
 }
+
+#[tokio::test(start_paused = true)]
+async fn without_the_controller_a_node_goes_by_its_own_count() {
+    let cluster = with_topic().await;
+    activate_latest_version(&cluster).await;
+    set_limit(&cluster, 2 * 3 * batch(1).len() as u64).await;
+    let (core, controller) = (cluster.core(1), cluster.group(CONTROLLER.0));
+    controller.set_leader(None);
+    for _ in 0..2 {
+        write(&cluster, 1, send(batch(1))).await.expect("it fits");
+        core.admin.note_overruns().await;
+    }
+    assert_full(write(&cluster, 1, send(batch(1))).await);
+
+    controller.set_leader(Some(1));
+    core.admin.note_overruns().await;
+    assert!(core.node.overrun_tenants.read().is_empty());
+    measure(&cluster).await;
+    assert_full(write(&cluster, 1, send(batch(1))).await);
+}

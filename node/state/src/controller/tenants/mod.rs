@@ -129,6 +129,16 @@ impl TenantRecord {
     pub fn state(&self) -> TenantState {
         self.spec.state_at(self.bytes)
     }
+
+    /// For a write while the tenant is full. The message has no figures, since a writer may not be allowed to see them.
+    pub fn refusal(&self, topic: &str) -> Failure {
+        let prefix = &self.spec.prefix;
+        Subreason::TenantFull.failure(format!(
+            "topic {topic:?} takes no writes, since tenant {prefix:?} has reached its max_bytes: trim or delete its topics, or \
+             have the limit raised; `{}` shows their sizes",
+            suggest("tenant describe").arg(prefix)
+        ))
+    }
 }
 
 impl Tenants {
@@ -150,25 +160,6 @@ impl Tenants {
         self.by_prefix.get(prefix).ok_or_else(|| {
             Subreason::TenantNotFound.failure(format!("there is no tenant {prefix:?}"))
         })
-    }
-
-    /// The topic's tenant, if it takes no writes.
-    pub fn full(&self, topic: &str) -> Option<&TenantRecord> {
-        let tenant = self.of(topic)?;
-        (tenant.state() == TenantState::Full).then_some(tenant)
-    }
-
-    /// Refuses a write to a topic of a full tenant. The message has no figures, since a writer may not be allowed to see them.
-    pub fn check_space(&self, topic: &str) -> Result<(), Failure> {
-        let Some(tenant) = self.full(topic) else {
-            return Ok(());
-        };
-        let prefix = &tenant.spec.prefix;
-        Err(Subreason::TenantFull.failure(format!(
-            "topic {topic:?} takes no writes, since tenant {prefix:?} has reached its max_bytes: trim or delete its topics, or \
-             have the limit raised; `{}` shows their sizes",
-            suggest("tenant describe").arg(prefix)
-        )))
     }
 
     /// For health: a sentence for each tenant in this state.

@@ -334,13 +334,17 @@ fn a_full_tenant_stays_full_without_reports_and_after_a_restart() {
     for reports in [vec![], vec![report(false, 0, 0)]] {
         assert_eq!(measure(&mut state, &reports), (last_known, false));
     }
-    let refused = state.sections.tenants.check_space("a.t").expect_err("full");
+    let tenant = &state.sections.tenants.by_prefix["a."];
+    assert_eq!(tenant.state(), TenantState::Full);
+    let refused = tenant.refusal("a.t");
     assert_eq!(refused.subreason(), Some(Subreason::TenantFull));
     assert!(!refused.is_safe_to_retry() && !refused.message.contains("1000"));
-    assert_eq!(state.sections.tenants.check_space("b.t"), Ok(()));
 
     let name = "a.t".to_owned();
     state.apply(Command::DeleteTopic { name });
     assert_eq!(measure(&mut state, &[]), (Figure::exact(0), true));
-    assert_eq!(state.sections.tenants.check_space("a.t"), Ok(()));
+    assert_eq!(
+        state.sections.tenants.by_prefix["a."].state(),
+        TenantState::Ok
+    );
 }

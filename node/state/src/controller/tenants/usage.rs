@@ -4,7 +4,8 @@
 //! lags changes nothing, and neither does a move.
 //!
 //! The controller's leader asks the nodes for these sizes, and records them in the controller's state when a tenant's state changes
-//! or they have drifted. Writers go by the record. It outlives restarts, and stands in for a partition without a leader.
+//! or they have drifted. Writers go by the record. It outlives restarts, and stands in for a partition without a leader. A node
+//! that cannot reach the controller also counts by itself.
 
 use super::TenantRecord;
 use crate::{

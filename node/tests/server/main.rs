@@ -24,5 +24,6 @@ mod round_trips;
 mod rust_client;
 mod stock_clients;
 mod streams;
+mod tenants;
 mod time;
 mod transactions;

@@ -3,6 +3,7 @@
 mod defaults;
 mod drills;
 mod questions;
+mod tenants;
 mod totals;
 
 use super::*;

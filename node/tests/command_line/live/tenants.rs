@@ -82,3 +82,18 @@ fn concurrent_edits_all_take_effect() {
     let limits = ["max_bytes", "max_partitions", "min_replication"].map(|it| tenant[it].as_u64());
     assert_eq!(limits, [1000, 2, 1].map(Some));
 }
+
+#[test]
+fn a_restore_into_a_full_tenant_fails_and_continues_once_there_is_room() {
+    let (live, store) = (Live::start(1), TempDir::new().unwrap());
+    live.ok("topic create a.t");
+    live.pipe("produce a.t", "kept\n");
+    live.ok(&format!("backup {}", store.path().display()));
+    live.ok("tenant set a. --max-bytes 1");
+    let restore = format!("restore {} --topic a.t --as a.u", store.path().display());
+    let refused = live.run(&restore, "");
+    assert_reports(&refused, 4, "has reached its max_bytes");
+    live.ok("tenant set a. --max-bytes none");
+    live.ok(&restore);
+    assert_eq!(live.ok("consume a.u -e"), "kept\n");
+}

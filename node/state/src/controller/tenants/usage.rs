@@ -4,7 +4,8 @@
 //! lags changes nothing, and neither does a move.
 //!
 //! The controller's leader asks the nodes for these sizes, and records them in the controller's state when a tenant's state changes
-//! or they have drifted. Writers go by the record. It outlives restarts, and stands in for a partition without a leader.
+//! or they have drifted. Writers go by the record. It outlives restarts, and stands in for a partition without a leader. A node
+//! that cannot reach the controller also counts by itself.
 
 use super::TenantRecord;
 use crate::{
@@ -64,7 +65,7 @@ impl Mutation for RecordUsage {
         let all = &mut Arc::make_mut(&mut state.sections.tenants).by_prefix;
         for (prefix, sizes) in self.sizes {
             if let Some(tenant) = all.get_mut(&prefix) {
-                *tenant = TenantRecord::new(tenant.spec.clone(), sizes);
+                *tenant = TenantRecord::new(tenant.spec.clone(), tenant.revision, sizes);
             }
         }
         Ok(Bytes::new())

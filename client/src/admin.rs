@@ -464,15 +464,6 @@ impl Admin {
         Ok(reply)
     }
 
-    /// The settings that the cluster's configuration gives a new topic.
-    ///
-    /// # Errors
-    /// The [common errors](ClientError#common-errors). A server before 0.1.9 does not implement it.
-    pub async fn topic_defaults(&self) -> Result<v1::GetTopicDefaultsResponse, ClientError> {
-        let request = v1::GetTopicDefaultsRequest {};
-        self.client.ask_with(request, self.policy()).await
-    }
-
     /// The limits that the cluster enforces.
     ///
     /// # Errors

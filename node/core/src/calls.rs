@@ -86,7 +86,6 @@ macro_rules! with_calls {
                     { visible_partitions, needs [(Describe, Topic(&r.topic))] }
                 get_status(GetStatusRequest) -> GetStatusResponse { visible_status, needs ANY_USER }
                 get_limits(GetLimitsRequest) -> GetLimitsResponse { client_limits, needs ANY_USER }
-                get_topic_defaults(GetTopicDefaultsRequest) -> GetTopicDefaultsResponse { admin.topic_defaults, needs ANY_USER }
                 replace_volume(ReplaceVolumeRequest) -> ReplaceVolumeResponse { control.replace_volume, needs OPERATOR, audit whole(r) }
                 get_features(GetFeaturesRequest) -> FeaturesStatus { control.get_features, needs OBSERVER }
                 set_feature(SetFeatureRequest) -> FeaturesStatus { control.set_feature, needs OPERATOR, audit whole(r) }

@@ -110,20 +110,6 @@ impl Admin {
         }
     }
 
-    pub async fn topic_defaults(
-        &self,
-        _: v1::GetTopicDefaultsRequest,
-        context: &CallContext,
-    ) -> Result<v1::GetTopicDefaultsResponse, Failure> {
-        self.node.check_formed()?;
-        Box::pin(self.router.catch_up_with_controller(context)).await?;
-        let mut defaults = settings::Settings::new();
-        Self::write_out_defaults(&self.node.settings, &mut defaults);
-        Ok(v1::GetTopicDefaultsResponse {
-            settings: defaults.into_iter().collect(),
-        })
-    }
-
     fn write_out_tenant_defaults(&self, name: &str, topic: &mut settings::Settings) {
         let state = self.node.controller();
         let tenant = state.sections.tenants.of(name);

@@ -18,7 +18,7 @@ use tonic::{Code, Request, Status, transport::Channel};
 fn rule(service: &str, method: &str) -> Option<&'static [Need]> {
     Some(match (service.trim_end_matches("Service"), method) {
         ("Health", "Check" | "Watch") => return None,
-        ("ServerReflection", _) | ("Admin", "ListTopics" | "GetStatus" | "GetLimits" | "GetTopicDefaults") | ("Group" | "Transaction", "List")
+        ("ServerReflection", _) | ("Admin", "ListTopics" | "GetStatus" | "GetLimits") | ("Group" | "Transaction", "List")
         | ("Access", "WhoAmI") => &[],
         ("Log", "Send" | "SendText" | "SendStream") => &[(Write, Topic)],
         ("Log", "Poll" | "PollText" | "PollStream" | "Subscribe") => &[(Read, Topic)],

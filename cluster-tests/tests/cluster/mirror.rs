@@ -144,6 +144,7 @@ async fn a_standby_takes_over_as_its_page_says_with_messages_groups_and_queues()
         1,
         "TOPIC_IS_MIRROR",
     );
+    says(&standby, "topic erase table -k k -y", 1, "TOPIC_IS_MIRROR");
 
     main.kill_all();
     step(&standby, "```sh failover");

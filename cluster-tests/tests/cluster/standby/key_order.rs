@@ -161,6 +161,7 @@ async fn refuses_only_the_ordered_queue(old: &Cluster) -> Cluster {
         1,
         "FEATURE_INACTIVE",
     );
+    says(old, "topic erase jobs -k k -y", 1, "FEATURE_INACTIVE");
     // From logical version 9, every topic has a partitioner, which `old` would refuse first.
     let main = one_node(&[("IMPRINT_CLUSTER_MAX_VERSION", "8")]).await;
     all_ok(

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use imprint_proto::v1;
 use std::time::Duration;
 
-/// Added to the deadline. The server searches the topic for up to 10 s of it.
+/// Added to the deadline. The server searches the whole topic, so a large one needs a longer timeout too.
 const ERASE_WAIT: Duration = Duration::from_secs(30);
 
 impl Admin {
@@ -15,7 +15,8 @@ impl Admin {
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` unless the topic can be compacted, `TOPIC_NOT_FOUND`, `TOPIC_IS_MIRROR`, `TOPIC_PROTECTED`, `ERASURE_LIMIT`,
-    /// `FEATURE_INACTIVE`, or one of the [common errors](ClientError#common-errors). After an unknown outcome, call it again: that also
+    /// `FEATURE_INACTIVE`, `STALE` if the key is written meanwhile, or one of the [common errors](ClientError#common-errors).
+    /// After an unknown outcome, call it again: that also
     /// erases the values written meanwhile.
     pub async fn erase_key(
         &self,

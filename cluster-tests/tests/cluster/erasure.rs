@@ -102,7 +102,7 @@ fn write(cluster: &Cluster, flags: &str, lines: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_an_erasure_under_kills_no_node_and_no_object_has_a_value_of_the_key() {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start_with(&[("IMPRINT_TIER_TIMEOUT", "3s")]).await;
     let (bucket, secret) = (cluster.dir().join("bucket"), format!("{KEY}={SECRET}\n"));
     std::fs::create_dir(&bucket).unwrap();
     run(&cluster, &format!("cluster tiering {}", bucket.display()));

@@ -201,7 +201,7 @@ macro_rules! with_calls {
                 // The key must reach no log.
                 erase_key(EraseKeyRequest) -> EraseKeyResponse
                     { admin.erase_key, needs [(Delete, Topic(&r.topic)), (Write, Topic(&r.topic))],
-                      audit [format!("EraseKey {{ topic: {:?} }}", r.topic)], waits LONG }
+                      audit [format!("EraseKey {{ topic: {:?} }}", r.topic)], waits LONG, lasts SEARCHED_WITHIN }
                 list_erasures(ListErasuresRequest) -> ListErasuresResponse { admin.list_erasures, needs [(Describe, Topic(&r.topic))] }
             }
 
@@ -329,6 +329,8 @@ pub use with_calls;
 
 /// For calls that wait for other nodes or for elections.
 const LONG: Duration = Duration::from_secs(25);
+/// For a search of a whole topic. No forwarded call takes longer.
+const SEARCHED_WITHIN: Duration = Duration::from_secs(3600);
 /// For a file whose every topic is new.
 const COMPARED_WITHIN: Duration = Duration::from_secs(600);
 

@@ -101,7 +101,8 @@ impl Replicas for FakeNode {
         _ends: &BTreeMap<u64, u64>,
         _replicas: &BTreeMap<u64, u64>,
     ) -> std::io::Result<ErasureProof> {
-        Err(std::io::Error::other("a fake node has no files"))
+        let why = "has no files";
+        Ok(ErasureProof::Waiting { group: 1, why })
     }
 
     fn set_first_offset(&self, _group: GroupId, _offset: u64) {}

@@ -18,14 +18,18 @@ pub(crate) struct Wait {
     pub is_held_up: bool,
 }
 
-/// By topic id, each with the time since which it has been held up, or not.
+/// Both by topic id.
 #[derive(Debug, Default)]
-pub(crate) struct Waits(Mutex<BTreeMap<u64, (Wait, Instant)>>);
+pub(crate) struct Waits {
+    /// Each with the time since which it has been held up, or not.
+    known: Mutex<BTreeMap<u64, (Wait, Instant)>>,
+    confirmed_at: Mutex<BTreeMap<u64, Instant>>,
+}
 
 impl Waits {
     /// Replaces all waits.
     pub fn set(&self, waits: impl IntoIterator<Item = Wait>) {
-        let mut known = self.0.lock();
+        let mut known = self.known.lock();
         let before = std::mem::take(&mut *known);
         for wait in waits {
             let since = match before.get(&wait.topic_id) {
@@ -36,11 +40,20 @@ impl Waits {
             };
             known.insert(wait.topic_id, (wait, since));
         }
+        let mut confirmed_at = self.confirmed_at.lock();
+        confirmed_at.retain(|topic_id, _| known.contains_key(topic_id));
+    }
+
+    /// Notes that all nodes confirm an erasure of the topic, and returns for how long they have. Erasures that run together share that time.
+    pub fn confirmed_for(&self, topic_id: u64) -> Duration {
+        let mut confirmed_at = self.confirmed_at.lock();
+        let since = confirmed_at.entry(topic_id).or_insert_with(Instant::now);
+        since.elapsed()
     }
 
     /// For a running erasure.
     pub fn detail(&self, topic_id: u64, id: u64) -> String {
-        match self.0.lock().get(&topic_id) {
+        match self.known.lock().get(&topic_id) {
             Some((wait, _)) if wait.id == id => wait.detail.clone(),
             Some((wait, _)) if wait.id < id => {
                 format!("after erasure {}: {}", wait.id, wait.detail)
@@ -50,7 +63,7 @@ impl Waits {
     }
 
     pub fn problems(&self) -> Vec<String> {
-        let known = self.0.lock();
+        let known = self.known.lock();
         let stuck = known
             .values()
             .filter(|(wait, since)| wait.is_held_up && since.elapsed() >= PROBLEM_AFTER);

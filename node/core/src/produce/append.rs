@@ -1,7 +1,7 @@
 //! The leader's append: from an admitted batch to its outcome. `unary`, `stream` and `pipeline` all end here.
 //!
 //! ```text
-//! AdmittedBatch ─▶ mirror ─▶ tenant ─▶ disk space ─▶ producer fencing ─▶ transaction ─▶ propose ─▶ Pending ─▶ outcome, metrics
+//! AdmittedBatch ─▶ hold ─▶ mirror ─▶ tenant ─▶ disk space ─▶ producer fencing ─▶ transaction ─▶ propose ─▶ Pending ─▶ outcome, metrics
 //! ```
 //!
 //! The callers differ in where they wait for the [`Pending`] batch. Each keeps the batch's byte permit until then, even if its
@@ -42,6 +42,8 @@ pub(super) struct Target<'a> {
     pub lane: Option<&'a mut (dyn ProposalPipeline + 'static)>,
     pub expected_offset: Option<u64>,
     pub confirmation: Option<&'a Confirmation>,
+    /// An erasure's tombstone passes a hold, and a full tenant's limit.
+    pub is_erasure: bool,
 }
 
 /// Why nothing was appended.
@@ -80,7 +82,11 @@ impl Produce {
         context: &CallContext,
     ) -> Result<Pending, NotAppended> {
         let (replica, metrics) = (target.replica, self.node.metrics());
-        let topic = &target.found.topic.name;
+        let (topic, group) = (&target.found.topic.name, target.found.group());
+        let is_held = self.held.borrow().contains(&group);
+        if is_held && !target.is_erasure {
+            Box::pin(self.await_release(group)).await;
+        }
         let (mirrors, is_tenant_full) = {
             let state = self.node.controller.borrow();
             let is_full = state.sections.tenants.full(topic).is_some();
@@ -89,7 +95,7 @@ impl Produce {
         let batch = self
             .check_mirror(batch, &mirrors, target.found, context)
             .await?;
-        if is_tenant_full {
+        if is_tenant_full && !target.is_erasure {
             Box::pin(self.check_full_tenant(&batch, topic, replica.as_ref(), context)).await?;
         }
         self.disks.check_room(replica.as_ref())?;

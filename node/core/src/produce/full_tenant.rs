@@ -1,15 +1,11 @@
 //! Refuses the batches of a tenant that has reached its `max_bytes`.
 
 use super::Produce;
-use crate::routing::{leader::confirm_leader, query::questions};
-use imprint_node_base::{
-    failure::{Failure, Reason},
-    request::CallContext,
-};
+use crate::routing::{leader::await_commits, query::questions};
+use imprint_node_base::{failure::Failure, request::CallContext};
 use imprint_node_state::backend::Replica;
 use imprint_proto::batch::AdmittedBatch;
 use std::time::Duration;
-use tokio::time::timeout_at;
 
 /// Without the controller's answer by then, this node's own view decides.
 const CATCH_UP_WITHIN: Duration = Duration::from_millis(500);
@@ -31,6 +27,7 @@ impl Produce {
             return result;
         }
         if !replica.has_judged(batch) {
+            // An earlier attempt may be in flight.
             await_commits(replica, context).await?;
         }
         match replica.has_judged(batch) {
@@ -38,16 +35,4 @@ impl Produce {
             false => result,
         }
     }
-}
-
-/// Waits for the batches in flight, which may include an earlier attempt.
-async fn await_commits(replica: &dyn Replica, context: &CallContext) -> Result<(), Failure> {
-    confirm_leader(replica, context.deadline).await?;
-    let (end, mut commit) = (replica.offsets().end, replica.watch_commit());
-    let committed = timeout_at(context.deadline, commit.wait_for(|commit| *commit >= end));
-    if matches!(committed.await, Ok(Ok(_))) {
-        return Ok(());
-    }
-    let message = "the partition's earlier batches are not committed yet";
-    Err(Failure::new(Reason::DeadlineExceeded, message))
 }

@@ -15,6 +15,7 @@ mod records;
 mod retries;
 mod stream;
 pub(super) mod text;
+mod tombstones;
 mod unary;
 
 use super::{
@@ -23,13 +24,14 @@ use super::{
 };
 use imprint_node_base::config::keys;
 use imprint_node_base::permits::{AppendBudgets, Budget};
+use imprint_proto::ids::GroupId;
 use imprint_raft::seams::{Clock, Entropy};
 use parking_lot::Mutex;
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering},
 };
-use tokio::time::Instant;
+use tokio::{sync::watch, time::Instant};
 
 /// Serves writes.
 pub struct Produce {
@@ -45,6 +47,8 @@ pub struct Produce {
     /// Bounds what codecs hold for incoming batches. Its limit is also that of one batch, decompressed.
     inflate_budget: Arc<Budget>,
     streams: StreamLimit,
+    /// The partitions whose producers wait for an erasure's tombstone, once for each hold.
+    held: watch::Sender<Vec<GroupId>>,
     /// When a misplaced producer header was last logged.
     header_warned: Mutex<Option<Instant>>,
     producer_ids: producers::ProducerIds,
@@ -71,6 +75,7 @@ impl Produce {
             budgets: AppendBudgets::new(parts.limits.node_bytes, parts.limits.partition_bytes),
             inflate_budget: Budget::shared(node.settings.get(keys::LIMITS_MAX_INFLATED_BYTES)),
             streams: StreamLimit::new(node, parts.limits.send_streams),
+            held: watch::Sender::new(Vec::new()),
             header_warned: Mutex::default(),
             producer_ids: producers::ProducerIds::new(0..0),
             ids_may_repeat: parts.ids_may_repeat.load(Ordering::Acquire).into(),

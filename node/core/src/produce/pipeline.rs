@@ -191,6 +191,7 @@ impl Pipeline {
             lane: Some(lane.as_mut()),
             expected_offset: None,
             confirmation,
+            is_erasure: false,
         };
         let pending = produce.append(batch, target, context).await;
         drop(lane);

@@ -244,6 +244,7 @@ impl Reader {
             lane: Some(lane.as_mut()),
             expected_offset: request.expected_offset,
             confirmation: None,
+            is_erasure: false,
         };
         let appended = self.produce.append(batch, target, &context).await;
         match appended {

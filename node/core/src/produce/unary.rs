@@ -81,6 +81,7 @@ impl Produce {
             lane: None,
             expected_offset: request.expected_offset,
             confirmation: None,
+            is_erasure: false,
         };
         let pending = self.append(batch, target, context).await;
         let pending = pending.map_err(|refused| refused.failure)?;

@@ -19,7 +19,7 @@ use imprint_raft::journal::TransactionRefusal;
 use std::{borrow::Cow, sync::Arc, time::Duration};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
-    time::Instant,
+    time::{Instant, timeout_at},
 };
 
 /// The pause between tries is an eighth of the time waited so far, within these bounds, so it adds little to a failover.
@@ -269,7 +269,7 @@ impl Router {
             let fresh = || Arc::new(Semaphore::new(FORWARDS_PER_NODE));
             Arc::clone(forwards.entry(node).or_insert_with(fresh))
         };
-        match tokio::time::timeout_at(context.deadline, permits.acquire_owned()).await {
+        match timeout_at(context.deadline, permits.acquire_owned()).await {
             Ok(Ok(permit)) => Ok(permit),
             _ => Err(Failure::new(
                 Reason::OverloadedCalls,
@@ -424,6 +424,21 @@ pub(crate) async fn confirm_leader(
     deadline: Instant,
 ) -> Result<(), Failure> {
     replica.linearize(deadline).await.map_err(linearize_failure)
+}
+
+/// Waits for the batches in flight, as the confirmed leader.
+pub(crate) async fn await_commits(
+    replica: &dyn Replica,
+    context: &CallContext,
+) -> Result<(), Failure> {
+    confirm_leader(replica, context.deadline).await?;
+    let (end, mut commit) = (replica.offsets().end, replica.watch_commit());
+    let committed = timeout_at(context.deadline, commit.wait_for(|commit| *commit >= end));
+    if matches!(committed.await, Ok(Ok(_))) {
+        return Ok(());
+    }
+    let message = "the partition's earlier batches are not committed yet";
+    Err(Failure::new(Reason::DeadlineExceeded, message))
 }
 
 pub(crate) fn linearize_failure(error: LinearizeError) -> Failure {

@@ -5,7 +5,7 @@ use imprint_node_base::failure::Subreason;
 use imprint_proto::batch::ProducerStamp;
 
 /// The topic `t` of [`with_topic`] belongs to this tenant.
-async fn set_limit(cluster: &FakeCluster, max_bytes: u64) -> Vec<String> {
+pub(super) async fn set_limit(cluster: &FakeCluster, max_bytes: u64) -> Vec<String> {
     let request = v1::SetTenantRequest {
         tenant: Some(v1::Tenant {
             prefix: "t".into(),
@@ -50,7 +50,7 @@ fn stamped(first_sequence: u32) -> v1::SendRequest {
 }
 
 #[track_caller]
-fn assert_full<T: std::fmt::Debug>(result: Result<T, Failure>) {
+pub(super) fn assert_full<T: std::fmt::Debug>(result: Result<T, Failure>) {
     let failure = result.expect_err("the tenant is full");
     assert_eq!(failure.subreason(), Some(Subreason::TenantFull));
     assert_eq!(failure.retry_after, None);

@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, sync::Arc};
 pub const ERASURE_HEADER: &str = "imprint.erasure";
 /// Beyond it, the oldest one that has ended is forgotten.
 const MAX_ERASURES: usize = 1_000;
-/// Of all running erasures together. Each partition takes eight bytes of the controller's state.
+/// Of all running erasures together. Each partition takes up to 24 bytes of the controller's state.
 const MAX_PARTITIONS: usize = 200_000;
 
 envelope! {
@@ -38,6 +38,9 @@ envelope! {
         /// By partition, the offset below which compaction removes every value of the key. Empty once it is done.
         ends: Vec<u64>,
         tombstones: u32,
+        /// By partition, the leader epoch of its tombstone, if it got one. Emptied with `ends`.
+        epochs: BTreeMap<u64, u64>,
+        has_lost_tombstone: bool,
         done_us: Option<u64>,
         /// By node id, the entries of its quarantine that may hold the topic's batches, when it was done.
         quarantined: BTreeMap<u64, u64>,
@@ -53,7 +56,7 @@ envelope! {
 }
 
 envelope! {
-    /// Every node and the bucket have confirmed the erasure.
+    /// Every node and the bucket have confirmed the erasure, or one of its tombstones is lost.
     #[derive(Debug, Clone, PartialEq)]
     pub struct FinishErasure: version 0, compat 0 {
         id: u64,
@@ -61,6 +64,7 @@ envelope! {
         /// [`ControllerState::replicas_revision`] before the first node was asked.
         replicas_revision: u64,
         quarantined: BTreeMap<u64, u64>,
+        has_lost_tombstone: bool,
     }
 }
 
@@ -79,6 +83,8 @@ impl ControllerState {
             ErasurePhase::Done
         } else if topic.is_none_or(|topic| topic.topic_id != erasure.topic_id) {
             ErasurePhase::Stopped("the topic was deleted")
+        } else if erasure.has_lost_tombstone {
+            ErasurePhase::Stopped("a tombstone was given up as damaged; erase the key again")
         } else if erasure.recoveries != self.sections.recoveries.count {
             ErasurePhase::Stopped("a recovery may have lost its tombstones; erase the key again")
         } else {
@@ -134,7 +140,7 @@ impl Mutation for BeginErasure {
                 erasures.by_id.remove(&id);
             } else if let Some(erasure) = erasures.by_id.get_mut(&id) {
                 // Only running erasures count towards the limit on partitions.
-                erasure.ends = Vec::new();
+                (erasure.ends, erasure.epochs) = Default::default();
             }
         }
         erasures.last_id = erasures.last_id.wrapping_add(1);
@@ -161,9 +167,10 @@ impl Mutation for FinishErasure {
         }
         let erasures = Arc::make_mut(&mut state.sections.erasures);
         if let Some(erasure) = erasures.by_id.get_mut(&self.id) {
-            erasure.done_us = Some(self.now_us);
+            erasure.done_us = (!self.has_lost_tombstone).then_some(self.now_us);
+            erasure.has_lost_tombstone = self.has_lost_tombstone;
             erasure.quarantined = self.quarantined;
-            erasure.ends = Vec::new();
+            (erasure.ends, erasure.epochs) = Default::default();
         }
         Ok(Bytes::new())
     }
@@ -196,6 +203,7 @@ mod tests {
             now_us: 7,
             replicas_revision: state.replicas_revision(),
             quarantined: BTreeMap::new(),
+            has_lost_tombstone: false,
         }
     }
 

@@ -90,7 +90,7 @@ macro_rules! with_forwarded_calls {
             SampleCompression = 83, sample_compression(envelope ReplicaQuery => proto v1::CompressionSample)
                 { Box::pin(core.admin.sample_here(&*replica(core, r.partition_id)?)).await, rights none }
             SearchKey = 84, search_key(envelope KeySearch => envelope KeySearched)
-                { Box::pin(core.admin.search_key_here(replica(core, r.partition_id)?, &r, context)).await?, rights none }
+                { Box::pin(core.admin.search_forwarded(&r, context)).await?, rights none }
             ConfirmErasure = 85, confirm_erasure(envelope ErasureQuery => envelope ErasureReply)
                 { Box::pin(core.admin.confirm_erasure_here(&r, context)).await?, rights none }
             SweepErased = 86, sweep_erased(envelope ReplicaQuery => empty ())

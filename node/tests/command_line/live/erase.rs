@@ -37,17 +37,16 @@ fn only_the_partitions_with_a_value_get_a_tombstone_whoever_placed_it() {
 }
 
 #[test]
-fn tombstones_in_every_partition_are_not_taken_for_another_partitioner() {
+fn a_trimmed_partition_without_a_value_gets_no_tombstone() {
     let live = Live::start(1);
     live.ok("topic create t -p 3 --set cleanup.policy=compact");
     live.pipe("produce t -K :", &lines());
-    live.ok("topic trim t --before end -y");
-    for key in 0..5 {
-        let erased = live.json(&format!("topic erase t --key key{key} -y"));
-        assert_eq!(erased["tombstones"], 3);
+    for before in ["1", "end"] {
+        live.ok(&format!("topic trim t -p 0 --before {before} -y"));
+        let erased = live.json("topic erase t --key person --wait -y");
+        assert_eq!(erased["state"], "done");
+        assert_eq!(erased["tombstones"], 0, "{before}");
     }
-    live.pipe("produce t -K : -Z", "key9:\n");
-    assert_eq!(live.json("cluster health")["warnings"], json!([]));
 }
 
 #[test]

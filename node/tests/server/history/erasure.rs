@@ -131,8 +131,10 @@ async fn an_erasure_is_refused_while_segments_are_in_the_bucket_and_stops_with_i
     assert_eq!(cluster.partition().await.end_offset, end);
 
     cluster.imprint("topic trim t --before end -y").unwrap();
-    // The minimum lag keeps it running.
     let id = cluster.erase().await;
+    cluster
+        .wait_erasure(id, ErasureState::Running, "late uploads")
+        .await;
     cluster.imprint("topic delete t -y").unwrap();
     cluster
         .imprint("topic create t --set cleanup_policy=compact")

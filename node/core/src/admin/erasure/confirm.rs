@@ -5,12 +5,13 @@ use crate::{
     duties::erasures::Wait,
     forwarded,
     routing::{
-        leader::Effect,
+        leader::{Effect, read_failure_at},
         lookup::{Found, all_partitions},
         query::{ask_each, replica_query},
     },
 };
 use imprint_node_base::{
+    config::keys,
     failure::{Failure, Reason, Subreason},
     request::CallContext,
 };
@@ -38,12 +39,14 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const OWNED_WITHIN: Duration = Duration::from_secs(10);
 
 envelope! {
-    /// Asks a node to confirm an erasure. Both maps are by Raft group.
+    /// Asks a node to confirm an erasure. All maps are by Raft group.
     #[derive(Debug, Clone, Default, PartialEq)]
     pub struct ErasureQuery: version 0, compat 0 {
         ends: BTreeMap<u64, u64>,
         /// The ids of the replicas that belong on the node.
         replicas: BTreeMap<u64, u64>,
+        /// The leader epochs of the tombstones, each of which is the last record below its end.
+        epochs: BTreeMap<u64, u64>,
     }
 }
 
@@ -54,7 +57,14 @@ envelope! {
         waiting: Option<String>,
         /// The entries of its quarantine that may hold the partitions' batches.
         quarantined: u64,
+        has_lost_tombstone: bool,
     }
+}
+
+/// What a round makes of an erasure that nothing holds up.
+enum Step {
+    Ended,
+    AwaitsLateUploads,
 }
 
 /// A topic's running erasures with their ids, oldest first.
@@ -86,9 +96,13 @@ impl Admin {
         let (request, context) = (compaction_of(topic, running), CallContext::node(TIMEOUT));
         let compacted = Box::pin(self.compact_topic(request, &context)).await;
         for &(id, erasure) in running {
-            let Err(unconfirmed) = Box::pin(self.confirm_erasure(id, erasure)).await else {
-                tracing::info!(topic = topic.name.as_str(), id, "an erasure is done");
-                continue;
+            let unconfirmed = match Box::pin(self.confirm_erasure(id, erasure)).await {
+                Ok(Step::Ended) => continue,
+                Ok(Step::AwaitsLateUploads) => {
+                    let detail = "late uploads could still reach the bucket, for tier.timeout";
+                    (detail.to_owned(), false)
+                }
+                Err(why) => (why, true),
             };
             let lag_ms = TopicSettings::of(&topic.settings).min_compaction_lag_ms;
             let age_us = self.clock.now_micros().saturating_sub(erasure.begun_us);
@@ -96,7 +110,7 @@ impl Admin {
                 Ok(reply) => awaited_compaction(&reply.partitions, erasure, age_us / 1000 < lag_ms),
                 Err(failure) => Some((failure.message.clone(), true)),
             };
-            let (detail, is_held_up) = awaited.unwrap_or((unconfirmed, true));
+            let (detail, is_held_up) = awaited.unwrap_or(unconfirmed);
             return Some(Wait {
                 topic: topic.name.clone(),
                 topic_id: topic.topic_id,
@@ -108,10 +122,10 @@ impl Admin {
         None
     }
 
-    /// Finishes the erasure if every node and the bucket confirm it. Otherwise says which does not.
+    /// Finishes the erasure if every node and the bucket confirm it, or stops it if it has lost a tombstone. Otherwise says which does not confirm it.
     ///
     /// Nodes without a replica are asked too, since one that has moved away may still have its files.
-    async fn confirm_erasure(&self, id: u64, erasure: &ErasureRecord) -> Result<(), String> {
+    async fn confirm_erasure(&self, id: u64, erasure: &ErasureRecord) -> Result<Step, String> {
         let state = self.node.controller();
         let topic = state.topics.get(&erasure.topic);
         let topic = topic.filter(|topic| topic.topic_id == erasure.topic_id);
@@ -123,8 +137,18 @@ impl Admin {
         }
         let asks = nodes
             .iter()
-            .map(|node| self.ask_to_confirm(*node, &partitions, &erasure.ends));
-        let (replies, mut quarantined) = (ask_each(asks).await, BTreeMap::new());
+            .map(|node| self.ask_to_confirm(*node, &partitions, erasure));
+        let replies = ask_each(asks).await;
+        let mut finish = FinishErasure {
+            id,
+            now_us: 0,
+            replicas_revision: state.replicas_revision(),
+            quarantined: BTreeMap::new(),
+            has_lost_tombstone: replies.iter().flatten().any(|it| it.has_lost_tombstone),
+        };
+        if finish.has_lost_tombstone {
+            return self.end_erasure(erasure, finish).await;
+        }
         for (node, reply) in nodes.iter().zip(replies) {
             let reply =
                 reply.map_err(|it| format!("node {node} cannot confirm: {}", it.message))?;
@@ -132,34 +156,51 @@ impl Admin {
                 return Err(why);
             }
             if reply.quarantined > 0 {
-                quarantined.insert(node.0, reply.quarantined);
+                finish.quarantined.insert(node.0, reply.quarantined);
             }
         }
         // Only now, since no replica reads the objects any more.
         partitions.retain(|found| may_be_in_bucket(&state, &found.topic));
+        // The nodes have also stopped their uploads of the older files, but a request that one has sent may still take effect.
+        let (erasures, settings) = (&self.node.duties.erasures, &self.node.settings);
+        if !partitions.is_empty()
+            && erasures.confirmed_for(erasure.topic_id) < settings.get(keys::TIER_TIMEOUT)
+        {
+            return Ok(Step::AwaitsLateUploads);
+        }
         let sweeps = ask_each(partitions.iter().map(|found| self.sweep_erased(found)));
         let swept: Result<(), Failure> = sweeps.await.into_iter().collect();
         swept.map_err(|failure| format!("the bucket cannot confirm: {}", failure.message))?;
-        let finish = FinishErasure {
-            id,
-            now_us: self.clock.now_micros(),
-            replicas_revision: state.replicas_revision(),
-            quarantined,
-        };
+        self.end_erasure(erasure, finish).await
+    }
+
+    async fn end_erasure(
+        &self,
+        erasure: &ErasureRecord,
+        mut finish: FinishErasure,
+    ) -> Result<Step, String> {
+        finish.now_us = self.clock.now_micros();
+        let (id, is_done) = (finish.id, !finish.has_lost_tombstone);
         let context = CallContext::node(TIMEOUT);
         let finished = self.control.mutate(finish, &context).await;
-        finished.map(drop).map_err(|failure| failure.message)
+        finished.map_err(|failure| failure.message)?;
+        let topic = erasure.topic.as_str();
+        tracing::info!(topic, id, is_done, "an erasure has ended");
+        Ok(Step::Ended)
     }
 
     async fn ask_to_confirm(
         &self,
         node: NodeId,
         partitions: &[Found],
-        ends: &[u64],
+        erasure: &ErasureRecord,
     ) -> Result<ErasureReply, Failure> {
         let (mut query, context) = (ErasureQuery::default(), CallContext::node(TIMEOUT));
-        for (found, end) in partitions.iter().zip(ends) {
+        for (found, end) in partitions.iter().zip(&erasure.ends) {
             query.ends.insert(found.group().0, *end);
+            if let Some(epoch) = erasure.epochs.get(&u64::from(found.index)) {
+                query.epochs.insert(found.group().0, *epoch);
+            }
             if let Some(replica) = found.partition().replica_on(node.0) {
                 query.replicas.insert(found.group().0, replica.replica_id);
             }
@@ -183,18 +224,34 @@ impl Admin {
             let message = "the check of its files has not ended yet";
             return Err(Failure::new(Reason::DeadlineExceeded, message));
         };
-        Ok(match proof.map_err(Failure::internal)? {
-            ErasureProof::Confirmed { quarantined } => ErasureReply {
-                waiting: None,
-                quarantined: quarantined as u64,
-            },
+        let (waiting, quarantined) = match proof.map_err(Failure::internal)? {
+            ErasureProof::Confirmed { quarantined } => (None, quarantined as u64),
             ErasureProof::Waiting { group, why } => {
                 let (node, partition) = (self.node.node_id(), self.node.label(GroupId(group)));
-                ErasureReply {
-                    waiting: Some(format!("node {node}'s replica of {partition} {why}")),
-                    quarantined: 0,
-                }
+                (
+                    Some(format!("node {node}'s replica of {partition} {why}")),
+                    0,
+                )
             }
+        };
+        // After the proof, so that a tombstone was there when its pass ran. A leader can tell sooner, and must: a truncated log
+        // may never reach the end.
+        let mut has_lost_tombstone = false;
+        for (group, end) in &query.ends {
+            let epoch = query.epochs.get(group);
+            let Some(&epoch) = epoch.filter(|_| query.replicas.contains_key(group)) else {
+                continue;
+            };
+            let replica = self.node.open_replica(GroupId(*group))?;
+            if waiting.is_none() || (replica.is_leader() && replica.epoch() >= epoch) {
+                has_lost_tombstone |=
+                    is_lost(replica.as_ref(), end.saturating_sub(1), epoch).await?;
+            }
+        }
+        Ok(ErasureReply {
+            waiting,
+            quarantined,
+            has_lost_tombstone,
         })
     }
 
@@ -233,6 +290,20 @@ impl Admin {
         let swept = history.sweep(&place.prefix, Duration::ZERO).await;
         swept.map_err(|error| error.to_string())
     }
+}
+
+/// Whether the record that was committed at `offset` in `epoch` was given up, by a truncation or as part of a gap. Compaction keeps
+/// both the epochs and a gap's stand-ins.
+async fn is_lost(replica: &dyn Replica, offset: u64, epoch: u64) -> Result<bool, Failure> {
+    if offset < replica.offsets().start {
+        return Ok(false);
+    }
+    if replica.end_of_epoch(epoch).1 <= offset {
+        return Ok(true);
+    }
+    let read = replica.read(offset, offset + 1, 1).await;
+    let read = read.map_err(|error| read_failure_at(replica, offset, error))?;
+    Ok(read.batches.iter().any(|batch| batch.is_stand_in()))
 }
 
 pub(super) fn may_be_in_bucket(state: &ControllerState, topic: &TopicRecord) -> bool {

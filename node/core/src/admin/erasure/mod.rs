@@ -1,7 +1,7 @@
 //! Erases a key's values from a compacted topic, by tombstones and compaction.
 //!
 //! ```text
-//! EraseKey:             search each partition ─▶ tombstones ─▶ BeginErasure, with each partition's end offset
+//! EraseKey:             note the high watermarks ─▶ search below them ─▶ tombstones ─▶ BeginErasure, with each partition's end offset
 //! controller's leader:  compact to those offsets ─▶ every node confirms ─▶ the bucket is swept ─▶ FinishErasure
 //! ```
 //!
@@ -43,19 +43,17 @@ use imprint_node_state::{
     retention::Retention,
 };
 use imprint_proto::v1;
-use std::{collections::HashMap, sync::Arc, time::Duration};
-use tokio::time::Instant;
-
-/// For all partitions together, and at most a third of the call's time.
-const SEARCH_FOR: Duration = Duration::from_secs(10);
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
 
 /// An erasure that has passed its checks, and has changed nothing yet.
 struct Prepared {
     state: Arc<ControllerState>,
     topic: Arc<TopicRecord>,
-    tombstone: Bytes,
-    /// By partition.
-    searched: Vec<KeySearched>,
+    /// By partition, the high watermark. The erasure covers the values below it.
+    ends: Vec<u64>,
 }
 
 /// What to show before an erasure.
@@ -72,19 +70,23 @@ impl Admin {
         context: &CallContext,
     ) -> Result<v1::EraseKeyResponse, Failure> {
         let begun_us = self.clock.now_micros();
-        let search_for = SEARCH_FOR.min(context.left() / 3);
-        let prepared = Box::pin(self.prepare_erasure(&request, search_for, context)).await?;
+        let prepared = Box::pin(self.prepare_erasure(&request, context)).await?;
         let Prepared { state, topic, .. } = &prepared;
-        let with_key = prepared.searched.iter().filter(|it| it.may_have_key);
-        let tombstones = with_key.count() as u32;
+        let written = self.write_tombstones(&prepared, &request.key, context);
+        let searched = written.await?;
+        let mut epochs = BTreeMap::new();
+        for (partition, one) in (0u64..).zip(&searched) {
+            epochs.extend(one.tombstone_epoch.map(|epoch| (partition, epoch)));
+        }
         let erasure = ErasureRecord {
             topic: topic.name.clone(),
             topic_id: topic.topic_id,
             token: self.entropy.next_u64(),
             begun_us,
             recoveries: state.sections.recoveries.count,
-            ends: self.write_tombstones(&prepared, context).await?,
-            tombstones,
+            ends: searched.iter().map(|one| one.end).collect(),
+            tombstones: epochs.len() as u32,
+            epochs,
             ..ErasureRecord::default()
         };
         let begin = BeginErasure {
@@ -110,7 +112,7 @@ impl Admin {
         request: &v1::EraseKeyRequest,
         context: &CallContext,
     ) -> Result<ErasureReview, Failure> {
-        let prepared = Box::pin(self.prepare_erasure(request, Duration::ZERO, context));
+        let prepared = Box::pin(self.prepare_erasure(request, context));
         let Prepared { state, topic, .. } = prepared.await?;
         Ok(ErasureReview {
             unreached: self.unreached_copies(&state, &topic.name, context),
@@ -122,29 +124,26 @@ impl Admin {
     async fn prepare_erasure(
         &self,
         request: &v1::EraseKeyRequest,
-        search_for: Duration,
         context: &CallContext,
     ) -> Result<Prepared, Failure> {
         self.node.check_not_stopping()?;
         check_not_internal(&request.topic)?;
-        let tombstone = self.tombstone_of(&request.key)?;
+        self.tombstone_of(&request.key)?;
         self.node.check_formed()?;
         self.control.need_feature(KEY_ERASURE, context).await?;
         // A partition that this state lacks has only what was written after the call began.
         let state = self.router.current_state(context).await?;
         let topic = partition_by_id(&state, (request.topic.as_str(), request.topic_id), 0)?.topic;
         check_erasable(&state, &topic)?;
-        let (partitions, until) = (all_partitions(&topic), Instant::now() + search_for);
-        let searches = partitions
+        let partitions = all_partitions(&topic);
+        let asks = partitions
             .iter()
-            .map(|found| self.search_partition(found, &request.key, until, context));
-        let searched = ask_each(searches).await;
-        Ok(Prepared {
-            searched: searched.into_iter().collect::<Result<_, _>>()?,
-            state,
-            topic,
-            tombstone,
-        })
+            .map(|found| self.search_partition(found, &request.key, 0, context));
+        let mut ends = Vec::new();
+        for searched in ask_each(asks).await {
+            ends.push(searched?.end);
+        }
+        Ok(Prepared { state, topic, ends })
     }
 
     /// A batch with the key's tombstone. An error does not show the key.
@@ -168,44 +167,27 @@ impl Admin {
         })
     }
 
-    /// Returns each partition's end offset. A write with an unknown outcome is not repeated: it could still arrive after the call
-    /// has succeeded, and delete a later value.
+    /// Returns each partition's result.
     async fn write_tombstones(
         &self,
         prepared: &Prepared,
+        key: &Bytes,
         context: &CallContext,
-    ) -> Result<Vec<u64>, Failure> {
-        let partitions = 0..prepared.searched.len() as u32;
-        let writes = partitions.map(|index| self.write_tombstone(prepared, index, context));
+    ) -> Result<Vec<KeySearched>, Failure> {
+        let partitions = all_partitions(&prepared.topic);
+        let writes = partitions.iter().map(|found| {
+            self.search_partition(found, key, prepared.ends[found.index as usize], context)
+        });
         let mut results = ask_each(writes).await;
-        // A client must not retry by itself either.
-        let is_unsafe =
-            |result: &Result<u64, Failure>| result.as_ref().is_err_and(|it| !it.is_safe_to_retry());
+        // A client's own retry would begin anew, and erase the value for which a partition has refused.
+        let is_unsafe = |result: &Result<KeySearched, Failure>| {
+            result.as_ref().is_err_and(|it| !it.is_safe_to_retry())
+        };
         if let Some(first) = results.iter().position(is_unsafe) {
             results.swap(0, first);
         }
-        let ends: Result<Vec<u64>, Failure> = results.into_iter().collect();
-        ends.map_err(unfinished)
-    }
-
-    async fn write_tombstone(
-        &self,
-        prepared: &Prepared,
-        partition: u32,
-        context: &CallContext,
-    ) -> Result<u64, Failure> {
-        let searched = &prepared.searched[partition as usize];
-        if !searched.may_have_key {
-            return Ok(searched.end);
-        }
-        let request = v1::SendRequest {
-            topic: prepared.topic.name.clone(),
-            topic_id: prepared.topic.topic_id,
-            partition,
-            batch: prepared.tombstone.clone(),
-            expected_offset: None,
-        };
-        Ok(self.produce.send(request, context).await?.last_offset + 1)
+        let searched: Result<Vec<KeySearched>, Failure> = results.into_iter().collect();
+        searched.map_err(unfinished)
     }
 
     /// The controller's leader answers, since it knows what each erasure waits for.

@@ -16,7 +16,6 @@ async fn with_value() -> Arc<FakeCluster> {
         partitions: 1,
         replication: 3,
         settings: [("cleanup_policy".into(), "compact".into())].into(),
-        ..Default::default()
     };
     let created = cluster.core(1).call(request, &context()).await;
     created.expect("created");

@@ -65,7 +65,7 @@ impl Missing {
             Self::Unspecified => None,
             Self::Unavailable => Some("unavailable"),
             Self::Hidden => Some("hidden by rights"),
-            Self::NotSampled => Some("not yet sampled"),
+            Self::NotSampled => Some("not sampled"),
             Self::NoPosition => Some("without a position yet"),
             Self::Cut => Some("not counted"),
         }

@@ -29,7 +29,7 @@ export function groupsPage({ cluster, history, session, signal }) {
       topics: [],
       lag: {
         value: null,
-        missing: cluster.data?.all_report === false ? "unavailable" : queue ? "without a position yet" : "not yet sampled",
+        missing: cluster.data?.all_report === false ? "unavailable" : queue ? "without a position yet" : "not sampled",
       },
     };
   /** @param {GroupSummary} group */

@@ -342,12 +342,11 @@ pub async fn fail_over(context: &Context, args: FailoverArgs) -> Result<(), CliE
                 (None, true) => "would promote",
                 (None, false) => "promoted",
             };
+            let mirrors = link.mirrors.iter();
+            let due =
+                mirrors.filter(|one| !args.dry_run || one.state() != v1::MirrorState::Promoted);
             status::describe_failover(&link)
-                + &lines(
-                    link.mirrors
-                        .iter()
-                        .map(|mirror| format!("{verb} {}", mirror.topic)),
-                )
+                + &lines(due.map(|one| format!("{verb} {}", one.topic)))
         },
     )?;
     let refusal = refusal.filter(|_| !only_brings_back_topics(&link));

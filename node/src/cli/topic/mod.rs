@@ -11,7 +11,7 @@ mod trim;
 
 use super::context::Context;
 use super::exit::{CliError, several};
-use super::output::{self, or_dash, table};
+use super::output::{self, table};
 use super::{plan, units};
 use clap::{ArgGroup, Args, Subcommand};
 use imprint_client::v1::change::Kind;
@@ -280,7 +280,7 @@ async fn list(context: &Context) -> Result<(), CliError> {
             "NAME" => topic.name,
             "PARTITIONS" => topic.partitions.len(),
             "REPLICATION" => topic.replication,
-            "SIZE" => or_dash(topic.bytes.map(format::size)),
+            "SIZE" => topic.bytes.map_or("unknown".to_owned(), format::size),
         }
     })
 }

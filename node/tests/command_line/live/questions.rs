@@ -119,6 +119,22 @@ fn a_reset_and_a_trim_go_to_the_offsets_that_were_shown() {
 }
 
 #[test]
+fn a_queues_reset_replays_no_more_than_was_shown() {
+    let live = Live::start(1);
+    live.ok("topic create t");
+    live.ok("group reset q t --to start -y");
+    live.ok("group configure q --backoff 1h");
+    // The first job waits for its retry, so the queue's offset stays.
+    live.pipe("produce t", "false\ntrue\n");
+    live.ok("consume t --queue q -n 1 --exec sh");
+    let asked = live.answer("group reset q t --to 0", || {
+        live.fill("t", 2);
+        live.ok("consume t --queue q -n 2");
+    });
+    assert_shows(asked, 1, &["finished more messages", "STALE"]);
+}
+
+#[test]
 fn no_answer_deletes_more_than_was_shown() {
     let live = Live::start(1);
     live.ok("topic create t other");
@@ -143,6 +159,11 @@ fn no_answer_deletes_more_than_was_shown() {
         live.ok("cluster config set groups.forget_after=300d -y");
     });
     assert_shows(asked, 1, &["→ 2d", "STALE"]);
+
+    let asked = live.answer("topic delete other", || {
+        live.ok("group seek newcomer other --to start -y");
+    });
+    assert_shows(asked, 1, &["Groups that read it: 1: g", "STALE"]);
 
     let asked = live.answer("topic delete t other", || live.fill("t", 3));
     assert_shows(

@@ -46,7 +46,21 @@ pub(super) async fn reset(
         "Restart queue {} at these offsets? It forgets its delivery counts, and which later messages were finished.",
         request.group
     );
-    of_seeks(question, topic, seeks)
+    let mut draft = of_seeks(question, topic, seeks)?;
+    // Jobs also finish out of order, which moves no offset.
+    let queues = core
+        .queues
+        .describe_queues(&request.group, QueueDetail::Backlog, context);
+    let mut queues = Box::pin(queues).await?;
+    queues.retain(|one| one.topic == topic.name);
+    let finished = queues
+        .iter()
+        .map(|one| (one.partition, one.effect_of_reset(0).0));
+    draft.rests_on(
+        BTreeMap::from_iter(finished),
+        "the queue has finished more messages",
+    );
+    Ok(draft)
 }
 
 fn of_seeks(
@@ -58,6 +72,7 @@ fn of_seeks(
     seeks.iter_mut().for_each(add_effect);
     let mut draft = Draft::new(question);
     draft.name_topic(topic);
+    draft.rests_on(seeks.len(), "the topic has gained partitions");
     let before = Vec::from_iter(seeks.iter().map(|it| (it.partition, it.previous_offset)));
     draft.rests_on(before, "the group's offsets have changed");
     draft.shown.seeks = seeks;

@@ -66,10 +66,16 @@ pub(super) async fn deletion(
     draft.fact("Messages").count = Some(stored.messages);
     draft.fact("On disk").bytes = Some(stored.disk_bytes);
     draft.fact("In the bucket").bytes = Some(stored.bucket_bytes);
+    let written = format!(
+        "the count of messages in topic {name} has changed, or a partition has left or returned: stop its producers"
+    );
+    draft.rests_on(stored.written, written);
+    draft.rests_on(
+        count,
+        format!("the count of groups that read topic {name} has changed"),
+    );
     let groups = draft.fact("Groups that read it");
     (groups.count, groups.text) = (Some(count), names);
-    draft.rests_on(stored.written, format!("the count of messages in topic {name} has changed, or a partition has left or returned: stop its producers"),
-    );
     Ok(draft)
 }
 

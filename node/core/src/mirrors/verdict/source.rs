@@ -65,16 +65,20 @@ pub(in crate::mirrors) fn unchecked(link: &str, failure: &Failure) -> Finding {
     )
 }
 
+/// A link that has a mirror for each of its names wants no other topic.
+pub(super) fn wants_more(case: &Case<'_>) -> bool {
+    let mirrors = &case.state.sections.mirrors;
+    let link = mirrors.links.get(case.link);
+    let mut patterns = link.into_iter().flat_map(|link| &link.spec.topics);
+    patterns.any(|one| !mirrors.topics.contains_key(one))
+}
+
 /// The topics that the request names at the source, and that have no mirror.
 pub(super) fn unmirrored(case: &Case<'_>, source: &SourceFacts<'_>) -> Vec<Finding> {
     let named = source.others.iter().filter(|topic| {
         *topic != HIDDEN_TOPICS && case.names(topic) && !contains_topic(case.mirrors, topic)
     });
-    let link = case.state.sections.mirrors.links.get(case.link);
-    let mut patterns = link.into_iter().flat_map(|link| &link.spec.topics);
-    // A link that has a mirror for each of its names wants no other topic.
-    let may_match = patterns.any(|one| !case.state.sections.mirrors.topics.contains_key(one));
-    let hidden = (may_match && source.survey.hidden_count > Some(source.survey.hidden.len())).then(|| {
+    let hidden = (wants_more(case) && source.survey.hidden_count > Some(source.survey.hidden.len())).then(|| {
         let text = "an ACL at the source hides topics from the link's user, and those that match stay behind";
         Finding::new(Code::HiddenTopics, (Subject::Link, case.link), Effect::Unknown, text.to_owned())
             .when(!case.mirrors.is_empty(), |one| one.refuses(Step::Promote).refuses(Step::Failover))

@@ -1,6 +1,6 @@
 //! The rules about the state of the mirrors.
 
-use super::{Ask, Case, Code, Effect, Finding, Here, Step, Subject, seen};
+use super::{Ask, Case, Code, Effect, Finding, Here, Step, Subject, seen, source};
 use crate::mirrors::{link_view, sync::HaltKind};
 use imprint_node_state::controller::protection;
 use imprint_proto::v1::Figure;
@@ -130,7 +130,7 @@ pub(super) fn refused_trim(case: &Case<'_>, _: &Here) -> Vec<Finding> {
     refusing.collect()
 }
 
-/// The records that a failover loses, and the age in milliseconds of the oldest end at the source that they count to.
+/// The records that a failover loses, and the age in milliseconds of the oldest fact about the source that they rest on.
 pub(super) fn loss(case: &Case<'_>, here: &Here) -> (Figure, Option<u64>) {
     let (report, look_ms) = (case.report, seen::last_look(case).source_age_ms);
     let (mut lags, mut age_ms) = (Vec::new(), None);
@@ -149,7 +149,9 @@ pub(super) fn loss(case: &Case<'_>, here: &Here) -> (Figure, Option<u64>) {
             age_ms = age_ms.max(Some(copied_ms.min(surveyed_ms)));
         }
     }
-    (lags.into_iter().sum(), age_ms)
+    // The source may have got a topic since the last look.
+    let listed_ms = look_ms.filter(|_| source::wants_more(case));
+    (lags.into_iter().sum(), age_ms.max(listed_ms))
 }
 
 pub(super) fn lag(case: &Case<'_>, here: &Here) -> Vec<Finding> {

@@ -39,6 +39,21 @@ fn a_failover_names_the_lag_of_all_partitions_and_its_age() {
 }
 
 #[test]
+fn a_loss_is_as_old_as_the_list_of_topics_that_a_pattern_may_match() {
+    let sites = Sites::start();
+    sites
+        .here
+        .ok("mirror create main --source main --topics a* --follow none");
+    sites.until_says("mirror status", "a failover loses 0 record(s) as of");
+    sites.until_checkpoint();
+    for _ in 0..5 {
+        let verdict = &sites.here.json("mirror status")[0]["verdict"];
+        let age = |name: &str| verdict[name].as_u64().unwrap();
+        assert!(age("lag_age_ms") >= age("source_age_ms"), "{verdict}");
+    }
+}
+
+#[test]
 fn the_status_has_every_finding_of_the_dry_run() {
     let sites = Sites::start();
     let Sites { source, here, .. } = &sites;

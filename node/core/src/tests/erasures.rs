@@ -56,6 +56,17 @@ async fn states(cluster: &FakeCluster) -> Vec<v1::ErasureState> {
     Vec::from_iter(erasures.iter().map(v1::Erasure::state))
 }
 
+fn stand_in_for(lost: &StampedBatch) -> StampedBatch {
+    let like = BatchHeader {
+        partition_id: 1,
+        base_offset: lost.base_offset(),
+        base_timestamp: lost.base_timestamp(),
+        origin_timestamp: STAND_IN_ORIGIN_US,
+        ..BatchHeader::default()
+    };
+    empty_batch_like(&like, 1)
+}
+
 fn batches(cluster: &FakeCluster) -> usize {
     cluster.group(1).state.lock().batches.len()
 }
@@ -79,7 +90,9 @@ async fn a_delayed_tombstone_passes_other_keys_but_no_later_value_of_its_own() {
 
     write(&cluster, "k").await.expect("stored");
     let searched = core.admin.search_forwarded(&delayed, &context).await;
-    assert_eq!(searched.expect_err("refused").reason, Reason::Stale);
+    let failure = searched.expect_err("refused");
+    assert_eq!(failure.reason, Reason::Stale);
+    assert!(failure.message.contains("stop the key's writer"));
     assert_eq!(batches(&cluster), 4);
 }
 
@@ -117,17 +130,35 @@ async fn an_erasure_stops_if_its_tombstone_is_given_up_or_its_offset_is_used_aga
                 let later = (log.epoch, 1);
                 log.epochs.push(later);
             } else {
-                let like = BatchHeader {
-                    partition_id: 1,
-                    base_offset: 1,
-                    base_timestamp: log.batches[1].base_timestamp(),
-                    origin_timestamp: STAND_IN_ORIGIN_US,
-                    ..BatchHeader::default()
-                };
-                log.batches[1] = empty_batch_like(&like, 1);
+                log.batches[1] = stand_in_for(&log.batches[1]);
             }
         }
         cluster.core(1).admin.advance_erasures().await;
         assert_eq!(states(&cluster).await, [v1::ErasureState::Stopped]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_gap_gets_a_tombstone_since_it_may_be_filled() {
+    let cluster = with_value().await;
+    {
+        let group = cluster.group(1);
+        let mut log = group.state.lock();
+        log.batches[0] = stand_in_for(&log.batches[0]);
+    }
+    assert_eq!(erase(&cluster).await.expect("begun").tombstones, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_topic_whose_compaction_is_off_is_told_to_turn_it_on() {
+    let cluster = with_value().await;
+    let request = v1::UpdateTopicRequest {
+        name: "t".into(),
+        set: [("compaction".into(), "false".into())].into(),
+        ..Default::default()
+    };
+    let updated = cluster.core(1).call(request, &context()).await;
+    updated.expect("updated");
+    let failure = erase(&cluster).await.expect_err("refused");
+    assert!(failure.message.contains("compaction=true"), "{failure:?}");
 }

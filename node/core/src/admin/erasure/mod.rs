@@ -264,7 +264,17 @@ impl Admin {
 fn check_erasable(state: &ControllerState, topic: &TopicRecord) -> Result<(), Failure> {
     let name = &topic.name;
     state.sections.mirrors.check_writable(topic)?;
-    if !TopicSettings::of(&topic.settings).is_compacted() {
+    let settings = TopicSettings::of(&topic.settings);
+    if !settings.is_compacted() && settings.cleanup_policy.compacts() {
+        let alter = suggest("topic alter")
+            .arg(name)
+            .flag("--set", "compaction=true");
+        let problem = format!(
+            "{name:?} has compaction=false. `{alter}` allows an erasure, and lets compaction remove the older values of all keys"
+        );
+        return Err(Failure::invalid("topic", problem));
+    }
+    if !settings.is_compacted() {
         let trim = suggest("topic trim").arg(name).flag("--before", "OFFSET");
         let problem = format!(
             "{name:?} is not compacted, so one key's values cannot be removed from it. `{trim}` and retention delete whole \

@@ -136,7 +136,7 @@ impl Admin {
             let end = replica.offsets().commit;
             let has_value = self.has_value(replica.as_ref(), &search.key, searched..end, context);
             if has_value.await? {
-                let message = "the key was written again after the erasure began, and a tombstone would delete that value too";
+                let message = "the key was written again after the erasure began, and a tombstone would delete that value too: stop the key's writer first";
                 return Err(Failure::new(Reason::Stale, message));
             }
             let (produce, leader) = (&self.produce, Arc::clone(&replica));
@@ -155,7 +155,8 @@ impl Admin {
         Err(out_of_time())
     }
 
-    /// Whether the key has a value at these committed offsets. Those of open and aborted transactions count.
+    /// Whether the key may have a value at these committed offsets. Those of open and aborted transactions count. So does a gap,
+    /// since a replica that has its batches can fill it until it is compacted.
     async fn has_value(
         &self,
         replica: &dyn Replica,
@@ -229,12 +230,15 @@ fn any_value(
     offsets: &Range<u64>,
 ) -> io::Result<bool> {
     for batch in batches {
-        let mut is_found = false;
+        let batch = batch?;
+        let mut is_found = batch.is_stand_in()
+            && batch.base_offset() < offsets.end
+            && batch.next_offset() > offsets.start;
         let look = |record: Record<'_>| {
             let is_value = record.key == Some(key) && !record.is_tombstone;
             is_found |= is_value && offsets.contains(&record.offset);
         };
-        for_each_record(&batch?, look).map_err(io::Error::other)?;
+        for_each_record(&batch, look).map_err(io::Error::other)?;
         if is_found {
             return Ok(true);
         }

@@ -92,9 +92,12 @@ async fn of_concurrent_creations_only_those_that_fit_succeed() {
     let request = CreateTopicsRequest::default()
         .with_topics(topics.collect())
         .with_timeout_ms(30_000);
-    let results = broker.connect().await.call(5, &request).await.topics;
-    let count = |code: i16| results.iter().filter(|it| it.error_code == code).count();
-    assert_eq!((count(0), count(PolicyViolation.code())), (3, 5));
+    for validate_only in [true, false] {
+        let request = request.clone().with_validate_only(validate_only);
+        let results = broker.connect().await.call(5, &request).await.topics;
+        let count = |code: i16| results.iter().filter(|it| it.error_code == code).count();
+        assert_eq!((count(0), count(PolicyViolation.code())), (3, 5));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

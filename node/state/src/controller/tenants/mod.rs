@@ -200,18 +200,34 @@ impl ControllerState {
         added: u32,
         replicas: usize,
     ) -> Result<(), Failure> {
-        let Some(tenant) = self.sections.tenants.of(topic).filter(|_| added > 0) else {
+        if added == 0 {
+            return Ok(());
+        }
+        self.reserve_tenant_partitions(topic, added.into(), &mut BTreeMap::new())?;
+        self.check_tenant_replicas(topic, replicas)
+    }
+
+    /// Refuses `added` new partitions, or adds them to `reserved`: by tenant, those that earlier dry runs of the request would add.
+    pub fn reserve_tenant_partitions(
+        &self,
+        topic: &str,
+        added: u64,
+        reserved: &mut BTreeMap<String, u64>,
+    ) -> Result<(), Failure> {
+        let Some(tenant) = self.sections.tenants.of(topic) else {
             return Ok(());
         };
         let prefix = &tenant.spec.prefix;
+        let earlier = reserved.entry(prefix.clone()).or_default();
         if let Some(most) = tenant.spec.max_partitions
-            && self.partitions_under(prefix) + u64::from(added) > u64::from(most)
+            && self.partitions_under(prefix) + *earlier + added > u64::from(most)
         {
             return Err(Subreason::TenantLimit.failure(format!(
                 "{added} new partition(s) in topic {topic:?} would take tenant {prefix:?} beyond its max_partitions of {most}"
             )));
         }
-        self.check_tenant_replicas(topic, replicas)
+        *earlier += added;
+        Ok(())
     }
 
     /// Refuses so few replicas for a new partition, or for one that has more.

@@ -51,9 +51,10 @@ pub(crate) async fn create_topics(
             wording::of_creation(failure, &call.core.controller(), &topic.name, replication)
         })
     });
-    let committed = ask_each(commits).await;
-    if !dry_run {
-        await_leaders(call, &committed, context).await;
+    let mut committed = ask_each(commits).await;
+    match dry_run {
+        true => check_together(call, &mut committed),
+        false => await_leaders(call, &committed, context).await,
     }
     let results = topics.iter().zip(committed).map(|((topic, _), created)| {
         let (code, message) = outcome(&created);
@@ -83,9 +84,10 @@ pub(crate) async fn create_partitions(
             wording::of_growth(failure, &call.core.controller(), &topic.name, topic.count)
         })
     });
-    let committed = ask_each(commits).await;
-    if !dry_run {
-        await_leaders(call, &committed, context).await;
+    let mut committed = ask_each(commits).await;
+    match dry_run {
+        true => check_together(call, &mut committed),
+        false => await_leaders(call, &committed, context).await,
     }
     let results = topics.iter().zip(committed).map(|((topic, _), added)| {
         let (code, message) = outcome(&added);
@@ -113,6 +115,21 @@ fn once_each<T>(entries: &[T], name: fn(&T) -> &TopicName) -> Vec<(&T, Result<()
         })
     });
     firsts.collect()
+}
+
+/// Each dry run has seen none of the others, so together they may exceed a tenant's partitions.
+fn check_together(call: &Call, tried: &mut [Committed]) {
+    let (state, mut reserved) = (call.core.controller(), BTreeMap::new());
+    for result in tried {
+        let Ok(topic) = result else { continue };
+        let known = state.topics.get(&topic.name);
+        let before = known.map_or(0, |known| known.partitions.len());
+        let added = topic.partitions.len().saturating_sub(before) as u64;
+        let checked = state.reserve_tenant_partitions(&topic.name, added, &mut reserved);
+        if let Err(failure) = checked {
+            *result = Err(failure);
+        }
+    }
 }
 
 async fn await_leaders(call: &Call, committed: &[Committed], context: &CallContext) {

@@ -131,6 +131,12 @@ impl Place {
         self.holder.get().is_some()
     }
 
+    /// Whether a connection that was refused may be kept waiting. Those without a holder must leave half of the free places to new ones.
+    pub fn may_wait(&self) -> bool {
+        let open = self.connections.open.lock();
+        open.claimed + 2 * open.unclaimed.len() <= self.connections.limit
+    }
+
     /// `holder` is as in a sentence, and `most` is its own limit. The first claim that succeeds holds.
     pub fn claim(&self, holder: String, is_admin: bool, most: Option<usize>) -> Result<(), String> {
         let (all, limit) = (&self.connections, self.connections.limit);
@@ -212,6 +218,19 @@ mod tests {
         drop((first, anonymous));
         assert_eq!(all.largest(), Some(("b".into(), 12)));
         assert_eq!(fill("c").len(), 47);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refused_connections_wait_in_at_most_half_of_the_free_places() {
+        let all = Connections::new(64);
+        let admit = || all.admit(IpAddr::from([10, 0, 0, 1]), None).unwrap();
+        let claimed = [(); 4].map(|()| admit());
+        for place in &claimed {
+            place.claim("a".into(), false, None).unwrap();
+        }
+        let waiting = std::iter::repeat_with(admit).take_while(|place| place.may_wait());
+        let waiting = Vec::from_iter(waiting);
+        assert_eq!(waiting.len(), 30);
     }
 
     #[tokio::test(start_paused = true)]

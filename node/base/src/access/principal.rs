@@ -38,6 +38,11 @@ struct StoredPrincipal {
 }
 
 impl Principal {
+    /// Its connection's place, while that is open.
+    pub fn place(&self) -> Option<Arc<Place>> {
+        self.origin.as_ref()?.place.get()?.upgrade()
+    }
+
     /// The client as JSON, for work that a node does later with its rights.
     pub fn to_stored(&self) -> Option<String> {
         let stored = StoredPrincipal {

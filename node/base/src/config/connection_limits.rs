@@ -22,6 +22,12 @@ pub fn of_user(list: &str, user: &str) -> Option<usize> {
     find(list, |name| name == user).or_else(|| find(list, |name| name == "*"))
 }
 
+/// The users that the list names.
+pub fn users(list: &str) -> impl Iterator<Item = &str> {
+    let names = keys::items(list).filter_map(pair).map(|(name, _)| name);
+    names.filter(|name| *name != "*")
+}
+
 pub fn of_address(list: &str, from: IpAddr) -> Option<usize> {
     find(list, |name| address(name) == Some(from))
 }

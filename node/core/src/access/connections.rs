@@ -26,11 +26,7 @@ impl Access {
 
     pub fn claim_connection(&self, client: &Principal, login: &Login) -> Result<(), Failure> {
         client.note(Event::Login(&login.user));
-        let place = client
-            .origin
-            .as_ref()
-            .and_then(|origin| origin.place.get()?.upgrade());
-        let Some(place) = place.filter(|place| !place.is_claimed()) else {
+        let Some(place) = client.place().filter(|place| !place.is_claimed()) else {
             return Ok(());
         };
         let is_admin = self
@@ -43,5 +39,13 @@ impl Access {
             self.audit.count_refusal("connections");
             Failure::new(Reason::OverloadedCalls, problem)
         })
+    }
+
+    /// Fails for a name that may be misspelt. A user of single sign-on or of a certificate can log in even so.
+    pub(crate) fn check_known_user(&self, name: &str) -> Result<(), Failure> {
+        match self.is_superuser(name) {
+            true => Ok(()),
+            false => self.users().user(name).map(|_| ()),
+        }
     }
 }

@@ -91,6 +91,7 @@ impl Pipeline {
         confirmation: Option<&Confirmation>,
         context: &CallContext,
     ) -> Result<Submission, Failure> {
+        let (topic_id, bytes) = (found.topic.topic_id, records.len() as u64);
         let records = RecordBatch::parse(records).map_err(|error| Refused::from(error).failure)?;
         let produce = Arc::clone(&self.produce);
         let settings = TopicSettings::of(&found.topic.settings);
@@ -106,7 +107,6 @@ impl Pipeline {
         if stamp.is_some_and(|stamp| self.retries.lock().arrive(key, stamp)) {
             batch = batch.starting_anywhere();
         }
-        let (topic_id, bytes) = (found.topic.topic_id, batch.batch_length());
         let proposed = self
             .propose(found, batch, permit, confirmation, context)
             .await;

@@ -19,7 +19,10 @@ use imprint_node_state::controller::{
     mutation::Mutation,
 };
 use imprint_proto::{ids::NodeId, v1};
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use tokio::time::{sleep, timeout_at};
 
 const CLOSED_WITHIN: Duration = Duration::from_secs(5);
@@ -122,6 +125,13 @@ impl UserAdmin {
         self.node.check_formed()?;
         Box::pin(self.control.need_feature(CLUSTER_SETTINGS, context)).await?;
         Box::pin(self.control.await_reported_settings(context)).await?;
+        if change
+            .changes
+            .contains_key(keys::LIMITS_USER_CONNECTIONS.path)
+        {
+            // Its users may have been created just now.
+            self.current(context).await?;
+        }
         let before = self.node.controller();
         let mut after = ControllerState::clone(&before);
         change.clone().apply(&mut after)?;
@@ -211,7 +221,20 @@ impl UserAdmin {
             };
             Some(format!("{}={value} {}", key.path, risk?))
         });
-        risks.collect()
+        risks.chain(self.unknown_users(old, new)).collect()
+    }
+
+    /// A risk and no error, since a user may log in without being stored, and a cluster file creates its users after its settings.
+    fn unknown_users(&self, old: &ClusterSettings, new: &ClusterSettings) -> Option<String> {
+        let path = keys::LIMITS_USER_CONNECTIONS.path;
+        let [old, new] = [old, new].map(|all| self.value_of(all, path));
+        let known = BTreeSet::from_iter(connection_limits::users(&old));
+        let unknown = Vec::from_iter(connection_limits::users(&new).filter(|name| {
+            !known.contains(name) && self.node.access.check_known_user(name).is_err()
+        }));
+        (!unknown.is_empty()).then(|| {
+            format!("{path} may limit nobody as {unknown:?}, since no such user is stored")
+        })
     }
 
     fn value_of(&self, all: &ClusterSettings, path: &str) -> String {

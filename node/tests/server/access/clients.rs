@@ -14,6 +14,7 @@ use imprint_proto::v1::{
     access_service_client::AccessServiceClient,
     log_service_client::LogServiceClient,
 };
+use kafka_protocol::ResponseError::BrokerNotAvailable;
 use kafka_protocol::messages::{
     ApiVersionsRequest, GroupId, HeartbeatRequest, SaslAuthenticateRequest, SaslHandshakeRequest,
 };
@@ -78,8 +79,13 @@ async fn logs_in(secured: &Secured, user: &User) -> bool {
     wire.call(1, &handshake).await;
     let message = format!("\0{}\0{}", user.name, user.token);
     let request = SaslAuthenticateRequest::default().with_auth_bytes(message.into());
-    wire.send(2, &request).await;
-    wire.receive_frame().await.is_some()
+    let response = wire.call(2, &request).await;
+    if response.error_code != 0 {
+        let message = response.error_message.as_deref().unwrap();
+        assert!(message.contains("limits.user_connections"), "{message}");
+        assert_eq!(response.error_code, BrokerNotAvailable.code());
+    }
+    response.error_code == 0
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -178,6 +184,7 @@ async fn a_flood_a_leak_and_a_login_loop_are_named_and_contained() {
     let (row, _) = first(&secured.admin, ClientOrder::Unspecified).await;
     assert_eq!(row.user, Some(flooder.name.clone()));
     assert_eq!((&*row.client_id, &*row.software), ("test", "flood/1.0"));
+    assert_eq!(row.usage.unwrap().produced_bytes, large.len() as u64);
     let (row, usage) = first(&secured.admin, ClientOrder::Connections).await;
     assert_eq!(
         (row.user, usage.connections),
@@ -213,6 +220,7 @@ async fn a_flood_a_leak_and_a_login_loop_are_named_and_contained() {
 
     let (users, addresses) = ("limits.user_connections", "limits.address_connections");
     assert_eq!(set(&secured, users, "8").await, Err(Code::InvalidArgument));
+    assert!(set(&secured, users, "misspelt:3").await.is_err());
     let limit = format!("{}:8,admin:0", leaker.name);
     set(&secured, users, &limit).await.unwrap();
     eventually!("the leak ends", !logs_in(&secured, &leaker).await).await;
@@ -270,6 +278,12 @@ async fn a_disconnect_ends_idle_kafka_and_http_connections_and_no_others() {
         let refused = admin.disconnect_clients(bad).await.unwrap_err();
         assert_eq!(refused.code(), Code::InvalidArgument);
     }
+    let misspelt = ClientFilter {
+        user: Some("misspelt".into()),
+        ..Default::default()
+    };
+    let refused = admin.disconnect_clients(misspelt).await.unwrap_err();
+    assert_eq!(refused.reason(), Some("USER_NOT_FOUND"));
     let done = admin.disconnect_clients(of(&user)).await.unwrap();
     assert_eq!(done.disconnected.unwrap().value.unwrap() + done.closing, 2);
     assert!(idle.receive_frame().await.is_none());

@@ -206,11 +206,20 @@ impl Operations {
         let unknown = unanswered.iter();
         let unknown = unknown.map(|_| Figure::unknown(Missing::Unavailable));
         let disconnected: Figure = known.chain(unknown).sum();
+        let closing: u64 = answers.iter().map(|answer| answer.closing).sum();
+        let undecided: u64 = answers.iter().map(|answer| answer.undecided).sum();
+        // Only now, since a user who is not stored can have connections.
+        if let Some(user) = request.filter.as_ref().and_then(|it| it.user.as_deref())
+            && unanswered.is_empty()
+            && (disconnected.value, closing, undecided) == (Some(0), 0, 0)
+        {
+            self.node.access.check_known_user(user)?;
+        }
         Ok(v1::DisconnectClientsResponse {
             disconnected: Some(disconnected),
-            closing: answers.iter().map(|answer| answer.closing).sum(),
+            closing,
             unanswered,
-            undecided: answers.iter().map(|answer| answer.undecided).sum(),
+            undecided,
         })
     }
 

@@ -9,7 +9,7 @@
 use super::{Call, Connection, api::Reply, connection::Closed, errors};
 use crate::{
     access::{AuthMethod, Login, Principal, password::Hash, scram::Challenge, users::SSO_PREFIX},
-    failure::{Failure, Subreason},
+    failure::{Failure, Reason, Subreason},
     oidc::{MAX_TOKEN_BYTES, Verified},
 };
 use bytes::Bytes;
@@ -25,6 +25,8 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Some clients connect again at once, so a refusal at a limit on connections takes this long. kcat waits 5 s for its reason.
+const REFUSAL_DELAY: Duration = Duration::from_secs(3);
 const MAX_LOGIN_BYTES: usize = 8 << 10;
 /// Clients count a session in nanoseconds, and fail if that overflows. They renew a longer one after this.
 const MAX_SESSION_MS: u128 = 365 * 24 * 3600 * 1000;
@@ -142,13 +144,19 @@ pub(super) async fn authenticate(
         // Kafka's protocol cannot name a delay, so the client is kept waiting for it.
         tokio::time::sleep(failure.retry_after.unwrap_or_default()).await;
     }
+    let mut error = ResponseError::SaslAuthenticationFailed;
     match failure.subreason() {
         Some(Subreason::Unauthenticated) => call.close(),
+        // A limit on connections. Clients show the message, and retry after this code.
+        None if failure.reason == Reason::OverloadedCalls => {
+            error = ResponseError::BrokerNotAvailable;
+            call.close();
+        }
         // Clients give up after an authentication error, but reconnect after a disconnect.
         _ => call.disconnect(),
     }
     response
-        .with_error_code(ResponseError::SaslAuthenticationFailed.code())
+        .with_error_code(error.code())
         .with_error_message(errors::message(&failure))
 }
 
@@ -237,7 +245,7 @@ impl Connection {
             if !core.logins.is_anonymous(&client, false)
                 && let Some(login) = Box::pin(core.logins.identify(&client, None)).await?
             {
-                self.log_in(login)?;
+                Box::pin(self.log_in(login)).await?;
             }
         }
         let context = self.caller.lock().context(Duration::ZERO);
@@ -289,7 +297,7 @@ impl Connection {
             Step::Refused(failure) => return Err(*failure),
             Step::Proof(challenge) => core.logins.finish_scram(&client, *challenge, message)?,
         };
-        self.log_in(login)?;
+        self.log_in(login).await?;
         Ok(reply)
     }
 
@@ -305,7 +313,7 @@ impl Connection {
         }
         let login = Login::new(&token.user, AuthMethod::Oidc { expires_us: None });
         self.sasl.lock().token = Some(token);
-        self.log_in(login)
+        self.log_in(login).await
     }
 
     fn must_log_in(&self) -> bool {
@@ -316,12 +324,14 @@ impl Connection {
         self.caller.lock().principal()
     }
 
-    fn log_in(&self, login: Login) -> Result<(), Failure> {
-        self.server
-            .core
-            .node
-            .access
-            .claim_connection(&self.principal(), &login)?;
+    async fn log_in(&self, login: Login) -> Result<(), Failure> {
+        let (access, client) = (&self.server.core.node.access, self.principal());
+        if let Err(failure) = access.claim_connection(&client, &login) {
+            if client.place().is_some_and(|place| place.may_wait()) {
+                tokio::time::sleep(REFUSAL_DELAY).await;
+            }
+            return Err(failure);
+        }
         self.caller.lock().log_in(login);
         self.sasl.lock().logged_in.cancel();
         Ok(())

@@ -209,7 +209,7 @@ fn equal_range(sorted: &[Binding], order: impl Fn(&Binding) -> std::cmp::Orderin
 }
 
 /// Whether it has the form of a distinguished name, which no user's name has.
-fn is_subject(name: &str) -> bool {
+pub fn is_subject(name: &str) -> bool {
     name.contains('=')
 }
 

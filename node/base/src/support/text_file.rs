@@ -6,11 +6,26 @@ use std::io::{self, BufRead};
 
 /// UTF-8, or UTF-16 with a byte order mark, which is what Windows PowerShell writes. The mark is not part of the text.
 pub fn decode(bytes: &[u8]) -> io::Result<String> {
-    let (encoding, mark) = Encoding::for_bom(bytes).unwrap_or((UTF_8, 0));
+    let (encoding, mark) = encoding_of(bytes)?;
     let text = encoding.decode_without_bom_handling_and_without_replacement(&bytes[mark..]);
-    let text = text.map(String::from);
+    let text = text.map(String::from).filter(|text| !text.contains('\0'));
     let unknown = "unknown text encoding; save the file as UTF-8";
     text.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, unknown))
+}
+
+/// The encoding of a file that starts with these bytes, and the length of its byte order mark.
+fn encoding_of(start: &[u8]) -> io::Result<(&'static Encoding, usize)> {
+    if matches!(start, [1..=0x7f, 0, ..] | [0, 1..=0x7f, ..]) {
+        let problem = "it looks like UTF-16 without a byte order mark; save the file as UTF-8";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, problem));
+    }
+    Ok(Encoding::for_bom(start).unwrap_or((UTF_8, 0)))
+}
+
+/// As [`decode`], but what is not text at all, such as DER, is left for its parser to explain.
+pub fn decode_if_text(bytes: Vec<u8>) -> io::Result<Vec<u8>> {
+    encoding_of(&bytes)?;
+    Ok(decode(&bytes).map_or(bytes, String::into_bytes))
 }
 
 /// Reads and decodes a file or pipe of at most `max_bytes`.
@@ -36,7 +51,7 @@ pub fn json<T: DeserializeOwned>(text: &str) -> Result<T, String> {
 
 /// A stream in the encodings of [`decode`], as UTF-8 without a byte order mark. Only UTF-16 is read whole.
 pub fn stream(mut source: impl BufRead + Send + 'static) -> io::Result<Box<dyn BufRead + Send>> {
-    let (encoding, mark) = Encoding::for_bom(source.fill_buf()?).unwrap_or((UTF_8, 0));
+    let (encoding, mark) = encoding_of(source.fill_buf()?)?;
     if encoding != UTF_8 {
         let mut bytes = Vec::new();
         source.read_to_end(&mut bytes)?;
@@ -54,4 +69,25 @@ pub fn lines(
     Ok((1..)
         .zip(lines)
         .filter(|(_, line)| !line.as_ref().is_ok_and(|line| line.trim().is_empty())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn utf16_without_a_byte_order_mark_is_named() {
+        for bytes in [b"a\0:\0", b"\0a\0:"] {
+            for error in [
+                decode(bytes).err(),
+                decode_if_text(bytes.to_vec()).err(),
+                stream(io::Cursor::new(bytes.to_vec())).err(),
+            ] {
+                assert!(error.unwrap().to_string().contains("UTF-16 without"));
+            }
+        }
+        assert!(decode(b"\xff\xfe\0\0a\0\0\0").is_err(), "UTF-32");
+        let der = vec![0x30, 0x82, 1, 0];
+        assert_eq!(decode_if_text(der.clone()).unwrap(), der);
+    }
 }

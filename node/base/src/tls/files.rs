@@ -54,8 +54,7 @@ impl FileSetting {
             ))),
         });
         let bytes = read.await.flatten().map_err(|error| self.error(error))?;
-        // The PEM parser explains a file that is not text.
-        Ok(text_file::decode(&bytes).map_or(bytes, String::into_bytes))
+        text_file::decode_if_text(bytes).map_err(|error| self.error(error))
     }
 }
 

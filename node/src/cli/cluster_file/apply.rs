@@ -13,6 +13,7 @@ use imprint_node_base::support::{btree, escape};
 use imprint_node_core::calls::cluster_file::section_name;
 use imprint_node_state::controller::settings;
 use serde_json::{Value, json};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 /// Each creation waits for its leaders.
@@ -81,12 +82,11 @@ pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CliError> {
     }
     let is_blocked = entries.iter().any(|one| one.status() == "refused");
     let mut failures = Failures::new();
+    if !is_blocked {
+        let users = file.users.as_deref().unwrap_or_default();
+        fill_in_passwords(&mut entries, users, path, args.dry_run)?;
+    }
     if !args.dry_run && !is_blocked {
-        fill_in_passwords(
-            &mut entries,
-            file.users.as_deref().unwrap_or_default(),
-            path,
-        )?;
         ask(context, &entries, &shown, args.yes)?;
         failures = take_steps(context, &mut entries).await;
     }
@@ -111,7 +111,13 @@ pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CliError> {
 }
 
 /// Reads only the passwords that are needed, so a file keeps applying without the secrets of users who exist.
-fn fill_in_passwords(entries: &mut [Entry], users: &[User], path: &Path) -> Result<(), CliError> {
+/// A dry run may lack those too, as in CI, and says so.
+fn fill_in_passwords(
+    entries: &mut [Entry],
+    users: &[User],
+    path: &Path,
+    dry_run: bool,
+) -> Result<(), CliError> {
     let users = btree::map(users.iter().map(|one| (one.name.as_str(), one)));
     for entry in entries {
         let step = entry.difference.step.as_mut();
@@ -121,29 +127,44 @@ fn fill_in_passwords(entries: &mut [Entry], users: &[User], path: &Path) -> Resu
             _ => continue,
         };
         if let (Some(slot), Some(listed)) = (slot, users.get(name.as_str())) {
-            let mistake =
-                |why: String| mistake_in(path, &escape::line(&format!("user {name:?}: {why}")));
-            *slot = password_of(listed, path).map_err(mistake)?;
+            let about = |why: &str| escape::line(&format!("user {name:?}: {why}"));
+            match password_of(listed, path) {
+                Ok(text) => {
+                    password::check(&text)
+                        .map_err(|failure| mistake_in(path, &about(&failure.message)))?;
+                    *slot = text;
+                }
+                Err((why, ErrorKind::NotFound)) if dry_run => {
+                    let warnings = vec![about(&format!("{why}; without --dry-run, that fails"))];
+                    topic::warn(&warnings);
+                    entry.difference.warnings.extend(warnings);
+                }
+                Err((why, _)) => return Err(mistake_in(path, &about(&why))),
+            }
         }
     }
     Ok(())
 }
 
 /// A relative `password_file` is beside the file at `path`.
-fn password_of(listed: &User, path: &Path) -> Result<String, String> {
-    let text = match (&listed.password_env, &listed.password_file) {
-        (Some(variable), _) => std::env::var(variable)
-            .map_err(|_| format!("password_env: the variable {variable:?} is not set"))?,
+fn password_of(listed: &User, path: &Path) -> Result<String, (String, ErrorKind)> {
+    match (&listed.password_env, &listed.password_file) {
+        (Some(variable), _) => {
+            // CI systems pass a secret that they withhold as an empty variable.
+            let text = std::env::var(variable).ok().filter(|it| !it.is_empty());
+            let why = format!("password_env: the variable {variable:?} is not set, or is empty");
+            text.ok_or((why, ErrorKind::NotFound))
+        }
         (None, file) => {
             let file = path
                 .with_file_name("")
                 .join(file.as_deref().unwrap_or_default());
-            user::read_password(&file)
-                .map_err(|error| format!("password_file: {}: {error}", file.display()))?
+            user::read_password(&file).map_err(|error| {
+                let why = format!("password_file: {}: {error}", file.display());
+                (why, error.kind())
+            })
         }
-    };
-    password::check(&text).map_err(|failure| failure.message)?;
-    Ok(text)
+    }
 }
 
 fn ask(context: &Context, entries: &[Entry], shown: &str, yes: bool) -> Result<(), CliError> {

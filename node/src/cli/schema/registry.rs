@@ -24,9 +24,8 @@ pub struct LoginArgs {
 impl LoginArgs {
     pub(super) fn connect(&self, url: &str) -> Result<OutsideRegistry, CliError> {
         let read = |path: &PathBuf| {
-            let bytes = std::fs::read(path).map_err(|error| CliError::file(path, error));
-            // What is not text gets its explanation from the parser.
-            bytes.map(|bytes| text_file::decode(&bytes).map_or(bytes, String::into_bytes))
+            let bytes = std::fs::read(path).and_then(text_file::decode_if_text);
+            bytes.map_err(|error| CliError::file(path, error))
         };
         let [ca, credentials] = [&self.registry_ca, &self.registry_credentials_file]
             .map(|path| path.as_ref().map(read).transpose());

@@ -27,7 +27,7 @@ pub struct ApplyArgs {
     /// Give the settings that the file does not list the values of a new topic, except `partitioner` and `protected`
     #[arg(long)]
     prune: bool,
-    /// Also change settings where that deletes stored messages, without asking
+    /// Do not ask before --prune resets a setting, or a change deletes stored messages
     #[arg(long, short = 'y')]
     yes: bool,
 }
@@ -138,7 +138,7 @@ fn update_in(step: &v1::FileStep) -> Option<&v1::UpdateTopicRequest> {
     }
 }
 
-/// What to do about settings that delete stored messages. One of the topic's other `differences` may protect it.
+/// What to do about settings that are pruned or delete stored messages. One of the topic's other `differences` may protect it.
 fn remedy(step: &v1::FileStep, differences: &[FileDifference]) -> String {
     let update = update_in(step).cloned().unwrap_or_default();
     let steps = differences.iter().filter_map(|one| one.step.as_ref());

@@ -317,10 +317,12 @@ fn a_setting_that_left_the_file_is_named_and_pruned_to_the_value_of_a_new_topic(
             "segment_bytes"
         ]
     );
-    let said = live.pipe("topic apply - --prune --dry-run", &bare);
+    let said = live.pipe("topic apply - --prune --yes --dry-run", &bare);
     assert!(said.contains("set retention_ms=7d"), "{said}");
+    let unasked = live.run("topic apply - --prune", &bare);
+    assert_reports(&unasked, 1, "pruning resets");
     assert_eq!(state(&live), configured);
-    live.pipe("topic apply - --prune", &bare);
+    live.pipe("topic apply - --prune --yes", &bare);
     assert_eq!(state(&live), new);
     assert_eq!(
         live.pipe("topic apply - --prune", &bare),

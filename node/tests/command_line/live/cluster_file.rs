@@ -121,6 +121,11 @@ fn a_mistake_anywhere_changes_nothing() {
             "there is no user \"nobody\"",
         ),
         (
+            "quotas: [{user: nobody, write: 10MB}]\n",
+            3,
+            "there is no user \"nobody\"",
+        ),
+        (
             "users: [{name: a, password_env: IMPRINT_TEST_UNSET}]\n",
             2,
             "is not set",
@@ -216,6 +221,63 @@ fn a_setting_that_deletes_messages_needs_consent_before_anything_changes() {
         live.json("topic describe t")["settings"]["retention_ms"],
         "30"
     );
+}
+
+#[test]
+fn whatever_pruning_resets_needs_consent() {
+    let live = Live::start(1);
+    for line in [
+        "cluster config set topics.default_retention=7d",
+        "topic create kv --set cleanup_policy=compact",
+        "topic create long --set retention.ms=30d",
+        "tenant set team- --max-partitions 9",
+        "group configure jobs --order key",
+        "user create app --no-password",
+        "user quota app --write 1MiB",
+    ] {
+        live.ok(line);
+    }
+    let (before, expiry) = (live.ok("export"), "delete the messages that are older than");
+    for (file, says) in [
+        (
+            "topics: [{name: kv}, {name: long, config: {retention.ms: 30d}}]",
+            expiry,
+        ),
+        (
+            "topics: [{name: kv, config: {cleanup.policy: compact}}, {name: long}]",
+            expiry,
+        ),
+        ("settings: {}", "pruning resets topics.default_retention"),
+        (
+            "tenants: [{prefix: team-}]",
+            "pruning resets max_partitions",
+        ),
+        ("queues: [{name: jobs}]", "pruning resets"),
+        ("quotas: [{user: app}]", "- quotas"),
+    ] {
+        let unasked = live.run("apply - --prune", file);
+        assert_reports(&unasked, 2, "--yes is required");
+        assert!(stdout(&unasked).contains(says), "{}", stdout(&unasked));
+    }
+    assert_eq!(live.ok("export"), before);
+    let said = live.pipe(
+        "apply -",
+        "topics: [{name: long, config: {retention.ms: 9d}}]",
+    );
+    assert!(said.contains(expiry), "{said}");
+}
+
+#[test]
+fn a_dry_run_names_the_passwords_that_it_lacks() {
+    let live = Live::start(1);
+    for source in [
+        "password_env: IMPRINT_TEST_UNSET",
+        "password_file: /no/such/file",
+    ] {
+        let file = format!("users: [{{name: a, {source}}}]");
+        let dry = live.run("apply - --dry-run", &file);
+        assert_reports(&dry, 6, "without --dry-run, that fails");
+    }
 }
 
 #[test]

@@ -96,7 +96,19 @@ impl Comparison<'_> {
                 users.check_not_denied_by(add.clone(), self.context)?;
                 ChangeBindings { add, remove }.apply(trial).map(drop)
             }
-            Kind::ChangeQuotas(change) => quota_changes(change)?.apply(trial).map(drop),
+            Kind::ChangeQuotas(change) => {
+                let known = &trial.sections.users;
+                for name in change.quotas.iter().map(|one| one.user.as_str()) {
+                    // Kafka's calls can set a quota for any name, and that one stays changeable.
+                    if name != DEFAULT_USER
+                        && !bindings::is_subject(name)
+                        && !known.quotas.contains_key(name)
+                    {
+                        known.user(name)?;
+                    }
+                }
+                quota_changes(change)?.apply(trial).map(drop)
+            }
             _ => Ok(()),
         }
     }
@@ -288,12 +300,15 @@ impl Comparison<'_> {
             let before = users.quota(name);
             let prunes = self.prunes(FileSection::Quotas) && !self.is_links_user(name);
             let (write, read) = if prunes { (0, 0) } else { before };
-            let (after, list) = match listed.get(name) {
-                Some(one) => (
-                    (one.write.unwrap_or(write), one.read.unwrap_or(read)),
-                    &mut changed,
-                ),
-                None => ((write, read), &mut removed),
+            let (new_write, new_read) = listed
+                .get(name)
+                .map_or((None, None), |one| (one.write, one.read));
+            let after = (new_write.unwrap_or(write), new_read.unwrap_or(read));
+            let unpruned = (new_write.unwrap_or(before.0), new_read.unwrap_or(before.1));
+            let list = if after == unpruned {
+                &mut changed
+            } else {
+                &mut removed
             };
             if after != before {
                 list.push(v1::FileQuota {

@@ -184,6 +184,15 @@ impl Draft {
         })
     }
 
+    /// Pruning needs consent, also where the entry stays and only loses these settings.
+    fn resets<'a>(&mut self, names: impl IntoIterator<Item = &'a String>) {
+        let names = btree::set(names.into_iter().map(String::as_str));
+        if !names.is_empty() {
+            let names = Vec::from_iter(names).join(", ");
+            self.0.risks.push(format!("pruning resets {names}"));
+        }
+    }
+
     fn step(mut self, kind: Kind) -> FileDifference {
         self.0.step = Some(v1::FileStep {
             premise: 0,

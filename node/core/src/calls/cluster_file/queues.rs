@@ -95,6 +95,9 @@ impl Comparison<'_> {
             let mut draft = draft(effect, changed_values(&before, &after));
             draft.0.warnings.extend(self.missing_topic(name, &after));
             let change = change_between(name, &before, &after);
+            if listed.is_some() {
+                draft.resets(&change.unset);
+            }
             let trial = self.try_queue(&change).await;
             all.push(match trial {
                 Err(failure) if listed.is_none() => draft.spared(failure.message),

@@ -85,6 +85,7 @@ impl Comparison<'_> {
             Err(failure) => return draft.refused(failure),
         }
         request.accept_risks = !draft.0.risks.is_empty();
+        draft.resets(&request.unset);
         let kind = Kind::UpdateClusterConfig(request);
         match Box::pin(users.update_cluster_config(trial, self.context)).await {
             Ok(_) => draft.step(kind),

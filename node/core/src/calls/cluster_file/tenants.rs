@@ -116,8 +116,10 @@ impl Comparison<'_> {
             Some(_) => FileEffect::Change,
             None => FileEffect::Add,
         };
-        let details = changed_values(&fields(before.as_ref()), &fields(Some(&after)));
+        let (old, new) = (fields(before.as_ref()), fields(Some(&after)));
+        let details = changed_values(&old, &new);
         let mut draft = Draft::new(FileSection::Tenants, &after.prefix, effect, details);
+        draft.resets(old.keys().filter(|name| !new.contains_key(*name)));
         let expected_revision = Some(self.state.sections.tenants.revision_of(&after.prefix));
         let request = |dry_run| v1::SetTenantRequest {
             tenant: Some(after.clone()),

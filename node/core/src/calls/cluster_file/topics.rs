@@ -252,6 +252,8 @@ impl Comparison<'_> {
         change: Change,
     ) -> (FileDifference, bool) {
         let mut draft = listed.draft(FileEffect::Change, lines_of(&change, &topic.settings));
+        let names = change.set.keys().chain(&change.unset);
+        draft.resets(names.filter(|name| !listed.wanted.settings.contains_key(*name)));
         let mut request = v1::UpdateTopicRequest {
             name: topic.name.clone(),
             set: with_units(&change.set),
@@ -272,10 +274,14 @@ impl Comparison<'_> {
             }
         };
         let deletes_stored = preview.deletes_stored();
-        if deletes_stored {
+        if !preview.deletes.is_empty() {
             let (name, what) = (listed.name, preview.deletes.join(", and "));
-            let risk = format!("the settings of {name} could delete {what}");
-            draft.0.risks.push(risk);
+            let line = format!("the settings of {name} could delete {what}");
+            // As in `topic alter`, a listed limit needs no consent for what it deletes only later.
+            match deletes_stored || !draft.0.risks.is_empty() {
+                true => draft.0.risks.push(line),
+                false => draft.0.details.push(line),
+            }
         }
         request.accept_deletion = deletes_stored;
         draft.0.warnings = preview.warnings;

@@ -143,7 +143,7 @@ impl QueueStatus {
     }
 
     /// How many finished offsets a reset to `offset` replays, and how many unfinished or kept ones it skips.
-    pub(super) fn effect_of_reset(&self, offset: u64) -> (u64, u64) {
+    pub(crate) fn effect_of_reset(&self, offset: u64) -> (u64, u64) {
         let finished_in = |from: u64, to: u64| -> u64 {
             let overlap = |own: &Range<u64>| own.end.min(to).saturating_sub(own.start.max(from));
             self.finished.iter().map(overlap).sum()

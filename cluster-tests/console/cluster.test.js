@@ -185,6 +185,7 @@ test("every page works with a node down, and the console recovers from an outage
   await see(attention, "Partition orders/0, replica on node 2");
   await see(page.locator(".stats"), "at least 1.2K (the rest is unavailable)");
   await review(page, "overview-down");
+  await press(page, "Topics");
   await press(page, "orders");
   await hasCount(page.locator(".map .offline"), 6);
   await press(page, "Verify replicas");

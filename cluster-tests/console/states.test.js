@@ -29,11 +29,6 @@ import { describedTotals, enter, listedLags, logins, overview, sentence, shownTo
  * @property {boolean} [lacksMajority] So no coordinator answers.
  */
 
-/** The alerts without a state, and why. */
-const LEFT_OUT = {
-  ImprintClockSkew: "The processes of a machine share its wall clock, and no setting shifts a node's.",
-};
-
 /** The user `watcher` may describe the cluster itself and every group, but not the topics `secret`, `deleted` and `table`. */
 const USERS = ["admin", "watcher"];
 const MAX_FINDINGS = 20;
@@ -61,6 +56,17 @@ const CLUSTERS = [
     name: "three nodes",
     start: (cluster) => cluster.start(logins(cluster), logins(cluster), logins(cluster)),
     states: [
+      {
+        name: "a node's clock is ahead",
+        async reach(cluster) {
+          await cluster.stopNode(3);
+          const library = "LD_PRELOAD=/usr/$LIB/faketime/libfaketimeMT.so.1";
+          cluster.startNode(3, ["env", library, "FAKETIME=+10m", "FAKETIME_DONT_FAKE_MONOTONIC=1"]);
+        },
+        alerts: { ImprintClockSkew: above("clock_offset_seconds", 5) },
+        verdict: "Unhealthy",
+        findings: [/^The clock of node 3 is .* ahead/],
+      },
       {
         name: "leaders change, and a node cannot be dialled",
         async reach(cluster) {
@@ -548,7 +554,7 @@ after(() => Promise.all([source.stop(), provider.close()]));
 it("the table names every alert once", () => {
   const rules = readFileSync(join(ROOT, "docs/observe/alerts.yml"), "utf8");
   const named = CLUSTERS.flatMap(({ states }) => states.flatMap(({ alerts }) => Object.keys(alerts)));
-  assert.deepEqual([...named, ...Object.keys(LEFT_OUT)].sort(), rules.match(/(?<=- alert: )\w+/g)?.sort());
+  assert.deepEqual(named.sort(), rules.match(/(?<=- alert: )\w+/g)?.sort());
 });
 
 describe("the console and the command line agree", { concurrency: true }, () => {

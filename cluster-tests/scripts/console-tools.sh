@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Installs what the console's tests and linters need, unless it is there: Chromium, kcat, Apache Kafka and the packages of
-# cluster-tests/console.
+# Installs what the console's tests and linters need, unless it is there: Chromium, kcat, faketime, Apache Kafka and the
+# packages of cluster-tests/console.
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
@@ -8,6 +8,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 have npm || die "needs Node.js 20.19 or later, with npm"
 have "${CHROMIUM:-chromium}" || install_packages chromium fonts-inter fonts-dejavu-core
 have kcat || install_packages kcat
+have faketime || install_packages faketime
 "$ROOT/cluster-tests/scripts/kafka-jars.sh" >/dev/null
 
 cd "$ROOT/cluster-tests/console"

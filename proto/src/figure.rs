@@ -39,14 +39,14 @@ impl Figure {
 impl Add for Figure {
     type Output = Self;
 
-    /// Keeps the first reason.
+    /// Of two reasons it keeps the one that is declared first, so the order of the parts does not matter.
     fn add(self, other: Self) -> Self {
         let values = self.value.into_iter().chain(other.value);
         Self {
             value: values.reduce(u64::saturating_add),
-            missing: match self.missing {
-                0 => other.missing,
-                first => first,
+            missing: match (self.missing, other.missing) {
+                (0, only) | (only, 0) => only,
+                (one, another) => one.min(another),
             },
         }
     }
@@ -91,6 +91,7 @@ mod tests {
     #[test]
     fn an_unknown_part_makes_a_sum_a_lower_bound() {
         let (seven, hidden) = (Figure::exact(7), Figure::unknown(Missing::Hidden));
+        let down = Figure::unknown(Missing::Unavailable);
         for (parts, text) in [
             (vec![], "0"),
             (vec![seven, seven], "14"),
@@ -99,6 +100,8 @@ mod tests {
                 "at least 7 (the rest is hidden by rights)",
             ),
             (vec![hidden, hidden], "unknown (hidden by rights)"),
+            (vec![hidden, down], "unknown (unavailable)"),
+            (vec![down, hidden], "unknown (unavailable)"),
         ] {
             assert_eq!(parts.into_iter().sum::<Figure>().to_string(), text);
         }

@@ -110,9 +110,12 @@ impl Admin {
             let problem = format!("{partition} cannot be compacted: {IN_BUCKET}");
             return Err(Failure::invalid("topic", problem));
         }
-        let has_value = self.has_value(replica.as_ref(), &search.key, 0..search.below, context);
+        let (key, below) = (&search.key, search.below);
+        let has_value = self.has_value(replica.as_ref(), key, 0..below, context);
         if has_value.await? {
-            return self.write_tombstone(replica, found, search, context).await;
+            return self
+                .write_tombstone(replica, found, key, below, context)
+                .await;
         }
         Ok(KeySearched {
             end: replica.offsets().commit,
@@ -125,16 +128,16 @@ impl Admin {
         &self,
         replica: Arc<dyn Replica>,
         found: &Found,
-        search: &KeySearch,
+        key: &Bytes,
+        mut searched: u64,
         context: &CallContext,
     ) -> Result<KeySearched, Failure> {
-        let tombstone = self.tombstone_of(&search.key)?;
-        let (mut searched, mut holds) = (search.below, false);
+        let (tombstone, mut holds) = (self.tombstone_of(key)?, false);
         while !context.left().is_zero() {
             let _held = holds.then(|| self.produce.hold(found.group()));
             await_commits(replica.as_ref(), context).await?;
             let end = replica.offsets().commit;
-            let has_value = self.has_value(replica.as_ref(), &search.key, searched..end, context);
+            let has_value = self.has_value(replica.as_ref(), key, searched..end, context);
             if has_value.await? {
                 let message = "the key was written again after the erasure began, and a tombstone would delete that value too: stop the key's writer first";
                 return Err(Failure::new(Reason::Stale, message));

@@ -18,12 +18,12 @@ pub(crate) struct Wait {
     pub is_held_up: bool,
 }
 
-/// Both by topic id.
 #[derive(Debug, Default)]
 pub(crate) struct Waits {
-    /// Each with the time since which it has been held up, or not.
+    /// By topic id, each with the time since which it has been held up, or not.
     known: Mutex<BTreeMap<u64, (Wait, Instant)>>,
-    confirmed_at: Mutex<BTreeMap<u64, Instant>>,
+    /// By topic id and erasure id.
+    confirmed_at: Mutex<BTreeMap<(u64, u64), Instant>>,
 }
 
 impl Waits {
@@ -41,13 +41,16 @@ impl Waits {
             known.insert(wait.topic_id, (wait, since));
         }
         let mut confirmed_at = self.confirmed_at.lock();
-        confirmed_at.retain(|topic_id, _| known.contains_key(topic_id));
+        confirmed_at
+            .retain(|(topic_id, id), _| known.get(topic_id).is_some_and(|it| it.0.id <= *id));
     }
 
-    /// Notes that all nodes confirm an erasure of the topic, and returns for how long they have. Erasures that run together share that time.
-    pub fn confirmed_for(&self, topic_id: u64) -> Duration {
+    /// Notes that all nodes confirm an erasure, and returns for how long they have.
+    pub fn confirmed_for(&self, topic_id: u64, id: u64) -> Duration {
         let mut confirmed_at = self.confirmed_at.lock();
-        let since = confirmed_at.entry(topic_id).or_insert_with(Instant::now);
+        let since = confirmed_at
+            .entry((topic_id, id))
+            .or_insert_with(Instant::now);
         since.elapsed()
     }
 
@@ -103,5 +106,25 @@ mod tests {
         assert_eq!(waits.detail(7, 3), "after erasure 2: node 2 is down");
         waits.set([]);
         assert!(waits.problems().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_later_erasure_waits_for_late_uploads_from_its_own_confirmation() {
+        let (waits, second) = (Waits::default(), Duration::from_secs(1));
+        for id in [1, 2] {
+            assert_eq!(waits.confirmed_for(7, id), Duration::ZERO);
+            waits.set([Wait {
+                topic: "t".into(),
+                topic_id: 7,
+                id: 1,
+                detail: String::new(),
+                is_held_up: false,
+            }]);
+            tokio::time::advance(second).await;
+        }
+        assert_eq!(waits.confirmed_for(7, 1), 2 * second);
+        assert_eq!(waits.confirmed_for(7, 2), second);
+        waits.set([]);
+        assert!(waits.confirmed_at.lock().is_empty());
     }
 }

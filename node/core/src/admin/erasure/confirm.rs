@@ -95,8 +95,11 @@ impl Admin {
         let topic = state.topics.get(&running.first()?.1.topic)?;
         let (request, context) = (compaction_of(topic, running), CallContext::node(TIMEOUT));
         let compacted = Box::pin(self.compact_topic(request, &context)).await;
+        let mut oldest = None;
         for &(id, erasure) in running {
-            let unconfirmed = match Box::pin(self.confirm_erasure(id, erasure)).await {
+            let step = Box::pin(self.confirm_erasure(id, erasure)).await;
+            let is_confirmed = step.is_ok();
+            let unconfirmed = match step {
                 Ok(Step::Ended) => continue,
                 Ok(Step::AwaitsLateUploads) => {
                     let detail = "late uploads could still reach the bucket, for tier.timeout";
@@ -111,15 +114,19 @@ impl Admin {
                 Err(failure) => Some((failure.message.clone(), true)),
             };
             let (detail, is_held_up) = awaited.unwrap_or(unconfirmed);
-            return Some(Wait {
+            oldest = oldest.or(Some(Wait {
                 topic: topic.name.clone(),
                 topic_id: topic.topic_id,
                 id,
                 detail,
                 is_held_up,
-            });
+            }));
+            // Confirmed erasures wait for late uploads side by side.
+            if !is_confirmed {
+                break;
+            }
         }
-        None
+        oldest
     }
 
     /// Finishes the erasure if every node and the bucket confirm it, or stops it if it has lost a tombstone. Otherwise says which does not confirm it.
@@ -164,7 +171,7 @@ impl Admin {
         // The nodes have also stopped their uploads of the older files, but a request that one has sent may still take effect.
         let (erasures, settings) = (&self.node.duties.erasures, &self.node.settings);
         if !partitions.is_empty()
-            && erasures.confirmed_for(erasure.topic_id) < settings.get(keys::TIER_TIMEOUT)
+            && erasures.confirmed_for(erasure.topic_id, id) < settings.get(keys::TIER_TIMEOUT)
         {
             return Ok(Step::AwaitsLateUploads);
         }

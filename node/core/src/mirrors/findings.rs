@@ -109,7 +109,7 @@ codes! {
     MembersHere = "members-here", [MoveGroup: None],
         "A group has members here, or may have.";
     NoMirrorYet = "no-mirror-yet", [Promote: AbandonTopic, Failover: Ignore],
-        "A matching topic is new at the source, and has no mirror yet.";
+        "A matching topic or a partition is new at the source, and has no mirror yet. No flag promotes a mirror that lacks a partition.";
     NotCopied = "not-copied", [Promote: AbandonTopic, Failover: Ignore],
         "The link skips a matching topic.";
     NotFollowed = "not-followed", [Failover: Ignore],

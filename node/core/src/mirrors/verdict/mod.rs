@@ -70,6 +70,7 @@ const SOURCE_RULES: &[fn(&Case<'_>, &SourceFacts<'_>) -> Vec<Finding>] = &[
     groups::at_source,
     queues::settings,
     source::unmirrored,
+    source::new_partitions,
     source::hidden_records,
 ];
 

@@ -7,13 +7,13 @@ use crate::mirrors::{
     contains_topic,
     groups::CopiedGroup,
     switch::{ends_of, first_difference},
-    sync::{HIDDEN_TOPICS, Surveyed, digest_of, not_mirrored_yet, why_skipped},
+    sync::{HIDDEN_TOPICS, Surveyed, digest_of, not_mirrored_yet, source_of, why_skipped},
 };
 use imprint_mirror::{LogEnd, LogEnds, Survey};
 use imprint_node_base::{failure::Failure, request::CallContext, support::suggest::suggest};
 use imprint_node_state::controller::mirrors::topics::MirrorName;
 use imprint_raft::planted::Bug;
-use std::time::Duration;
+use std::{cmp::Ordering, time::Duration};
 
 /// A survey waits for leaders, so a log's end that was unknown before it may be told after it.
 const MAX_LOOKS: u32 = 3;
@@ -87,6 +87,25 @@ pub(super) fn unmirrored(case: &Case<'_>, source: &SourceFacts<'_>) -> Vec<Findi
         .filter_map(|topic| without_mirror(case, topic))
         .chain(hidden)
         .collect()
+}
+
+/// The source's partitions that a mirror lacks, as when its tenant refuses them. A promotion's own survey fails on these.
+pub(super) fn new_partitions(case: &Case<'_>, source: &SourceFacts<'_>) -> Vec<Finding> {
+    let findings = case.mirrors.iter().filter_map(|one| {
+        let (name, mirror) = (&one.name, one.find(case.state).ok()?);
+        let link = case.state.sections.mirrors.links.get(case.link)?;
+        let topic = source_of(source.survey, &link.spec, (name, mirror)).ok()?;
+        let (first, last) = (mirror.partitions.len(), topic.logs.len().checked_sub(1)?);
+        let which = match first.cmp(&last) {
+            Ordering::Less => format!("partitions {name}/{first} to {name}/{last}"),
+            Ordering::Equal => format!("partition {name}/{first}"),
+            Ordering::Greater => return None,
+        };
+        let text = format!("the mirror lacks the source's {which}, which would stay behind; see `imprint mirror status`");
+        let finding = Finding::new(Code::NoMirrorYet, (Subject::Topic, name), Effect::LeavesBehind, text);
+        Some(finding.refuses(Step::Failover))
+    });
+    findings.collect()
 }
 
 pub(super) fn without_mirror(case: &Case<'_>, topic: &str) -> Option<Finding> {

@@ -3,7 +3,7 @@
 use super::{Ask, Case, Code, Effect, Finding, Here, Step, Subject, seen, source};
 use crate::mirrors::{link_view, sync::HaltKind};
 use imprint_node_state::controller::protection;
-use imprint_proto::v1::Figure;
+use imprint_proto::v1::{Figure, Missing};
 use imprint_raft::planted::Bug;
 
 /// A mirror that has caught up once is a problem from this lag on.
@@ -132,11 +132,17 @@ pub(super) fn refused_trim(case: &Case<'_>, _: &Here) -> Vec<Finding> {
 
 /// The records that a failover loses, and the age in milliseconds of the oldest fact about the source that they rest on.
 pub(super) fn loss(case: &Case<'_>, here: &Here) -> (Figure, Option<u64>) {
-    let (report, look_ms) = (case.report, seen::last_look(case).source_age_ms);
+    let look = seen::last_look(case);
+    let (report, look_ms) = (case.report, look.source_age_ms);
     let (mut lags, mut age_ms) = (Vec::new(), None);
     for (name, mirror) in case.records() {
         let topic = &case.state.topics[name];
         lags.push(report.lag(case.link, topic));
+        // No copier counts the records of the partitions that the mirror lacks.
+        let mut findings = look.findings.iter();
+        if findings.any(|one| one.code == Code::NoMirrorYet.name() && one.name == name) {
+            lags.push(Figure::unknown(Missing::NotSampled));
+        }
         for id in topic.partitions.iter().map(|one| one.partition_id) {
             let progress = report.progress(case.link, id);
             let Some(progress) = progress.filter(|one| one.source_end.is_some()) else {

@@ -1,4 +1,4 @@
-//! A mirror whose tenant is full.
+//! A mirror whose tenant is at a limit.
 
 use super::*;
 
@@ -29,4 +29,22 @@ fn a_mirror_waits_for_its_tenant_and_halts_if_the_source_has_deleted_records_mea
     }
     let mirror = &here.json("mirror status")[0]["mirrors"][0];
     assert_eq!(mirror["skipped_records"], 0);
+}
+
+#[test]
+fn a_failover_names_the_partitions_that_a_tenant_has_refused() {
+    let sites = Sites::start();
+    let Sites { source, here, .. } = &sites;
+    sites.link("a");
+    here.ok("tenant set a --max-partitions 1");
+    source.ok("topic add-partitions a --total 3");
+    let lacking = "partitions a/1 to a/2";
+    sites.until_says("mirror status", "beyond its max_partitions of 1");
+    sites.until_says("mirror failover a --dry-run", lacking);
+    assert_eq!(status(&here.run("mirror failover a --yes", "")), 1);
+    here.ok("tenant set a --max-partitions none");
+    eventually!(blocking, "the mirror has all partitions", {
+        let listed = here.run("mirror failover a --dry-run", "");
+        status(&listed) == 0
+    });
 }

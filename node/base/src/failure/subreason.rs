@@ -109,7 +109,7 @@ subreasons! {
     ConfirmationRequired = "CONFIRMATION_REQUIRED", FailedPrecondition, InvalidArgument;
     /// No tenant has that prefix.
     TenantNotFound = "TENANT_NOT_FOUND", NotFound, InvalidArgument;
-    /// The topic's tenant does not allow that many partitions, that few replicas or that setting. Nothing was changed.
+    /// The topic's tenant does not allow that many partitions, that number of replicas or that setting. Nothing was changed.
     TenantLimit = "TENANT_LIMIT", FailedPrecondition, InvalidArgument;
     /// The topic's tenant has reached its `max_bytes`. Writes are refused until its topics shrink or the limit is raised.
     TenantFull = "TENANT_FULL", ResourceExhausted, InvalidArgument;

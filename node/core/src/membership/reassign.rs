@@ -39,9 +39,14 @@ impl Membership {
                 other.remove(&found.group().0);
             }
         }
+        let refusals = state.raises_beyond_max_bytes(&starts);
+        starts.retain(|id, _| !refusals.contains_key(id));
         let cancelled = self.revert(cancels, context).await;
         let started = self.start_pinned(&state, starts, context).await;
-        for ((_, nodes), result) in wanted.iter().zip(&mut results) {
+        for ((found, nodes), result) in wanted.iter().zip(&mut results) {
+            if let (true, Some(refusal)) = (result.is_ok(), refusals.get(&found.group().0)) {
+                *result = Err(refusal.clone());
+            }
             let outcome = if nodes.is_some() {
                 &started
             } else {

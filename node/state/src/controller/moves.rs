@@ -64,6 +64,8 @@ impl Mutation for StartMoves {
                 state.check_sizes(&self.targets)?;
             }
             if self.at_revision.is_none() {
+                let refusals = state.raises_beyond_max_bytes(&self.targets);
+                refusals.into_values().next().map_or(Ok(()), Err)?;
                 state.note_resized(&self.targets, FactorOrigin::Chosen);
             }
             if let Some(id) = self.factor_of.filter(|id| !state.topic_was_deleted(*id)) {

@@ -1,8 +1,8 @@
 //! Tenants: limits and defaults for the topics whose names begin with a prefix.
 //!
 //! The commands that create, grow or change a topic call the checks here when they are applied, so the limits hold for every
-//! protocol, for restores and links, and in dry runs. The limit in bytes is checked by the writers, against the sizes that
-//! [`usage`] records.
+//! protocol, for restores and links, and in dry runs. The limit in bytes is checked by the writers, and when replicas are
+//! added, against the sizes that [`usage`] records.
 //!
 //! Invariants:
 //! * No prefix begins with another, so a topic has at most one tenant.

@@ -245,6 +245,42 @@ fn replicas_may_rise_towards_the_minimum_but_not_fall_below_it() {
 }
 
 #[test]
+fn more_replicas_must_fit_into_max_bytes_unless_the_tenant_needs_them() {
+    let with = |replicas, max_bytes, min_replication| {
+        let mut state = cluster();
+        state.apply(create("a.t", 2, replicas, 1));
+        let limited = v1::Tenant {
+            max_bytes: Some(max_bytes),
+            min_replication,
+            ..tenant("a.")
+        };
+        set(&mut state, limited).expect("set");
+        let sizes = BTreeMap::from([("a.".to_owned(), BTreeMap::from([(1, 100), (2, 100)]))]);
+        RecordUsage { sizes }.apply(&mut state).expect("recorded");
+        state
+    };
+    let to = |nodes: &[u64]| StartMoves {
+        targets: BTreeMap::from([(1, nodes.to_vec()), (2, nodes.to_vec())]),
+        ..Default::default()
+    };
+    let mut state = with(1, 599, 0);
+    let before = state.clone();
+    let says = "from 200 to about 600 bytes, beyond its max_bytes of 599";
+    assert_limited(to(&[1, 2, 3]).apply(&mut state), says);
+    assert_eq!(state, before);
+    to(&[1, 2]).apply(&mut state).expect("it fits");
+
+    let mut full = with(1, 1, 2);
+    assert_limited(to(&[1, 2, 3]).apply(&mut full), "max_bytes of 1:");
+    to(&[3]).apply(&mut full).expect("the same factor");
+    to(&[1, 2]).apply(&mut full).expect("the minimum");
+
+    let mut full = with(3, 1, 0);
+    to(&[1]).apply(&mut full).expect("fewer replicas");
+    to(&[1, 2, 3]).apply(&mut full).expect("that is cancelled");
+}
+
+#[test]
 fn settings_must_be_allowed_unless_they_were_there_before() {
     let mut state = cluster();
     state.apply(Command::CreateTopic(new_topic("a.old", "retention_ms=30d")));

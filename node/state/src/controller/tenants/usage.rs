@@ -9,8 +9,8 @@
 
 use super::TenantRecord;
 use crate::{
-    controller::{ControllerState, mutation::Mutation},
-    failure::Failure,
+    controller::{ControllerState, moves::Targets, mutation::Mutation},
+    failure::{Failure, Subreason},
     support::btree,
     version::TENANTS,
 };
@@ -69,6 +69,46 @@ impl Mutation for RecordUsage {
             }
         }
         Ok(Bytes::new())
+    }
+}
+
+impl ControllerState {
+    /// By partition id, a refusal for each raise of the replication factor in a tenant that these raises together would take beyond
+    /// its `max_bytes`. The record does not tell disks from the bucket, so a tiered partition's growth is overestimated.
+    pub fn raises_beyond_max_bytes(&self, targets: &Targets) -> BTreeMap<u64, Failure> {
+        let mut refusals = BTreeMap::new();
+        for (prefix, tenant) in &self.sections.tenants.by_prefix {
+            let Some(most) = tenant.spec.max_bytes else {
+                continue;
+            };
+            let (mut after, mut raised) = (tenant.bytes, Vec::new());
+            for topic in self.topics_under(prefix) {
+                let former = self.former_replication(topic).unwrap_or(0);
+                let needed = (former as usize).max(tenant.spec.min_replication as usize);
+                for partition in &topic.partitions {
+                    let id = partition.partition_id;
+                    let Some((nodes, bytes)) = targets.get(&id).zip(tenant.sizes.get(&id)) else {
+                        continue;
+                    };
+                    let has = self.target_nodes(partition).len().max(1);
+                    // A return to the origin cancels a move.
+                    if nodes.len() > has.max(needed).max(self.origin_nodes(partition).len()) {
+                        let added = bytes.saturating_mul((nodes.len() - has) as u64) / has as u64;
+                        after = after.saturating_add(added);
+                        raised.push(id);
+                    }
+                }
+            }
+            if after > most {
+                let refusal = Subreason::TenantLimit.failure(format!(
+                    "more replicas would take tenant {prefix:?} from {} to about {after} bytes, beyond its max_bytes of {most}: \
+                     trim or delete its topics, or raise the limit",
+                    tenant.bytes
+                ));
+                refusals.extend(raised.into_iter().map(|id| (id, refusal.clone())));
+            }
+        }
+        refusals
     }
 }
 

@@ -96,6 +96,11 @@ impl Sites {
     fn cut_off(&self) {
         let lost = self.files.path().join("lost.toml");
         std::fs::rename(self.files.path().join("main.toml"), lost).unwrap();
+        // The link keeps its client until it reads the file again, and a slow round alone makes the source unseen.
+        let promote = || self.here.run("mirror promote --link main --dry-run", "");
+        let said = || String::from_utf8(promote().stderr).unwrap();
+        eventually!(blocking, "the file is missed", said(), |found| found
+            .contains("main.toml on node"));
         self.until_says("mirror status", "the source was last seen");
     }
 

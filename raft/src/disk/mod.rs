@@ -409,6 +409,13 @@ impl fmt::Debug for Io {
     }
 }
 
+/// Whether the process or the system may open no more files.
+pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
+    const ENFILE: i32 = 23;
+    const EMFILE: i32 = 24;
+    matches!(os_error(error), Some(ENFILE | EMFILE))
+}
+
 /// Reads exactly `buf.len()` bytes at `pos`; a file that ends before is an `UnexpectedEof` error.
 pub fn read_exact_at(file: &dyn DiskFile, buf: &mut [u8], pos: u64) -> io::Result<()> {
     let got = file.read_at(buf, pos)?;

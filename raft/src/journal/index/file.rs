@@ -11,7 +11,7 @@ use imprint_proto::batch::HEADER_LEN;
 use imprint_proto::envelope::{self, CHECKED_HEADER_LEN};
 
 use super::{IndexRecord, SegmentIndex};
-use crate::disk::{ClusterMark, Disk, DiskFile, OpenMode, os_error};
+use crate::disk::{ClusterMark, Disk, DiskFile, OpenMode, is_out_of_descriptors};
 use crate::journal::integrity::damage::Sidecar;
 use crate::journal::scan::valid_prefix::hash_of_header;
 use crate::journal::segment::{Segment, SegmentName};
@@ -140,12 +140,10 @@ impl IndexFile<'_> {
     }
 
     fn open(&self) -> Result<Arc<dyn DiskFile>, NoAnswer> {
-        const ENFILE: i32 = 23;
-        const EMFILE: i32 = 24;
         let opened = self.disk.open(&self.path(), OpenMode::Read);
-        opened.map_err(|error| match os_error(&error) {
-            Some(ENFILE | EMFILE) => NoAnswer::Io(error),
-            _ => NoAnswer::Unusable,
+        opened.map_err(|error| match is_out_of_descriptors(&error) {
+            true => NoAnswer::Io(error),
+            false => NoAnswer::Unusable,
         })
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::file::leave_empty;
 use super::header::Condition;
-use super::scan::Scan;
+use super::scan::scan;
 use super::{FILE_NAMES, sync_together};
 use crate::datadir::quarantine::Quarantine;
 use crate::datadir::suspect;
@@ -17,19 +17,7 @@ use crate::disk::{self, Disk, DiskFile, Io, OpenMode};
 use crate::statelog::NodeState;
 use crate::statelog::history::FileMarks;
 
-/// The log is read once for each so many segments, which bounds the open files and needs no memory for its contents.
-const SEGMENTS_PER_PASS: usize = 128;
 const PAGE_BYTES: u64 = 4096;
-
-/// The files of a log that a node has left.
-struct Log<'a> {
-    disk: &'a dyn Disk,
-    data: &'a Path,
-    files: Vec<(Arc<dyn DiskFile>, Scan)>,
-    /// The files that have writes in the log and still exist, by path within the data directory.
-    segments: Vec<String>,
-    conditions: Conditions,
-}
 
 /// The condition of each of the log's files, by name.
 #[derive(Default)]
@@ -61,69 +49,103 @@ pub(crate) struct Preview {
     pub conditions: Conditions,
     /// Why the log cannot be read, which stops a start.
     pub error: Option<io::Error>,
-    /// Why `incomplete` may lack files: a segment cannot be opened, a read failed, or a running node has reused the log.
+    /// Why `incomplete` may lack files: a segment cannot be opened.
     pub failed_comparison: Option<io::Error>,
 }
 
-/// By path within the data directory.
-type Segments<'a> = BTreeMap<&'a str, Arc<dyn DiskFile>>;
+/// Calls `each` with the path, position and bytes of every write in the log. `dir` is the state log's directory.
+fn read_log(
+    disk: &dyn Disk,
+    dir: &Path,
+    mut each: impl FnMut(&str, u64, &[u8]) -> io::Result<()>,
+) -> io::Result<Conditions> {
+    let mut conditions = Vec::new();
+    for name in FILE_NAMES {
+        let path = dir.join(name);
+        let condition = match disk.is_file(&path)? {
+            true => scan(disk.open(&path, OpenMode::Read)?.as_ref(), &mut each)?,
+            false => Condition::Unproven,
+        };
+        conditions.push((name, condition));
+    }
+    Ok(Conditions(conditions))
+}
 
-impl<'a> Log<'a> {
-    /// Reads the log once. `dir` is the state log's directory.
-    fn survey(disk: &'a dyn Disk, dir: &'a Path) -> io::Result<Self> {
-        let (mut files, mut conditions, mut paths) = (Vec::new(), Vec::new(), BTreeSet::new());
-        for name in FILE_NAMES {
-            if !disk.is_file(&dir.join(name))? {
-                conditions.push((name, Condition::Unproven));
-                continue;
+/// The file that a write names, if it is within the data directory and still exists.
+fn existing_segment(disk: &dyn Disk, data: &Path, name: &str) -> Option<PathBuf> {
+    let mut parts = Path::new(name).components();
+    let path = data.join(name);
+    // If the check fails, keep the path: opening it will report the error.
+    let exists = parts.all(|part| matches!(part, Component::Normal(_)))
+        && disk.is_file(&path).unwrap_or(true);
+    exists.then_some(path)
+}
+
+/// The segments that a replay writes to. One of each replica is open, as in a running node.
+struct Segments<'a> {
+    io: &'a Io,
+    data: &'a Path,
+    /// By the replica's directory.
+    open: BTreeMap<String, OpenSegment>,
+    opened: usize,
+}
+
+struct OpenSegment {
+    /// The path within the data directory.
+    name: String,
+    file: Arc<dyn DiskFile>,
+    end: PartialPage,
+}
+
+impl Segments<'_> {
+    /// Writes even if the file seems to have these bytes: after a failed sync, the page cache may hold data that the disk lacks.
+    fn write(&mut self, name: &str, pos: u64, bytes: &[u8]) -> io::Result<()> {
+        let (io, replica) = (self.io, name.rsplit_once('/').map_or("", |(dir, _)| dir));
+        if self.open.get(replica).is_none_or(|open| open.name != name) {
+            let Some(path) = existing_segment(io.disk.as_ref(), self.data, name) else {
+                return Ok(());
+            };
+            close(io, self.open.remove(replica))?;
+            let segment = OpenSegment {
+                name: name.to_owned(),
+                file: self.open_file(&path)?,
+                end: PartialPage::default(),
+            };
+            self.open.insert(replica.to_owned(), segment);
+            self.opened += 1;
+        }
+        let OpenSegment { file, end, .. } = self.open.get_mut(replica).expect("it is open");
+        end.append(pos, bytes, |bytes, pos| write_at(io, &**file, bytes, pos))
+    }
+
+    fn open_file(&mut self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        match self.io.disk.open(path, OpenMode::Write) {
+            // An offline tool may have a lower limit than the node.
+            Err(error) if disk::is_out_of_descriptors(&error) => {
+                self.close_all()?;
+                self.io.disk.open(path, OpenMode::Write)
             }
-            let file = disk.open(&dir.join(name), OpenMode::Read)?;
-            let scan = Scan::of(file.as_ref(), |path, _, _| {
-                if !paths.contains(path) {
-                    paths.insert(path.to_owned());
-                }
-                Ok(())
-            })?;
-            conditions.push((name, scan.condition));
-            files.push((file, scan));
+            opened => opened,
         }
-        let data = disk::parent(dir)?;
-        paths.retain(|path| {
-            let mut parts = Path::new(path).components();
-            // If the check fails, keep the path: opening it will report the error.
-            parts.all(|part| matches!(part, Component::Normal(_)))
-                && disk.is_file(&data.join(path)).unwrap_or(true)
-        });
-        Ok(Self {
-            disk,
-            data,
-            files,
-            segments: paths.into_iter().collect(),
-            conditions: Conditions(conditions),
-        })
     }
 
-    /// Calls `each` for the writes to these segments, and returns their files.
-    fn pass<'s>(
-        &self,
-        segments: &'s [String],
-        mode: OpenMode,
-        mut each: impl FnMut(&'s str, &dyn DiskFile, u64, &[u8]) -> io::Result<()>,
-    ) -> io::Result<Segments<'s>> {
-        let mut files = Segments::new();
-        for path in segments {
-            files.insert(path, self.disk.open(&self.data.join(path), mode)?);
-        }
-        for (log, scan) in &self.files {
-            scan.repeat(log.as_ref(), |path, pos, bytes| {
-                match files.get_key_value(path) {
-                    Some((path, file)) => each(path, file.as_ref(), pos, bytes),
-                    None => Ok(()),
-                }
-            })?;
-        }
-        Ok(files)
+    fn close_all(&mut self) -> io::Result<()> {
+        close(self.io, std::mem::take(&mut self.open).into_values())
     }
+}
+
+/// Writes what these segments hold back, and syncs them.
+fn close(io: &Io, segments: impl IntoIterator<Item = OpenSegment>) -> io::Result<()> {
+    sync_together(segments.into_iter().map(|segment| {
+        let OpenSegment { file, mut end, .. } = segment;
+        let written = end.write_all_but(0, |bytes, pos| write_at(io, &*file, bytes, pos));
+        written.map(|()| file)
+    }))
+}
+
+fn write_at(io: &Io, file: &dyn DiskFile, bytes: &[u8], pos: u64) -> io::Result<()> {
+    let write = || file.write_all_at(&[bytes], pos);
+    io.space.with_reserve(io.disk.as_ref(), write)
 }
 
 /// The end of a segment's last write, which waits for the next write to complete its page. Before it changes a part of a page that
@@ -159,7 +181,8 @@ impl PartialPage {
         let length = self.bytes.len().saturating_sub(kept);
         if length > 0 {
             write(&self.bytes[..length], self.pos)?;
-            self.bytes.drain(..length);
+            // A new buffer, since thousands of segments may be open.
+            self.bytes = self.bytes[length..].to_vec();
             self.pos += length as u64;
         }
         Ok(())
@@ -183,34 +206,19 @@ pub(in crate::statelog) fn replay(
 
 fn replay_and_empty(io: &Io, dir: &Path, state: &NodeState, marks: &FileMarks) -> io::Result<()> {
     let disk = io.disk.as_ref();
-    let log = Log::survey(disk, dir)?;
-    let write = |file: &dyn DiskFile, bytes: &[u8], pos| {
-        io.space
-            .with_reserve(disk, || file.write_all_at(&[bytes], pos))
-    };
-    for some in log.segments.chunks(SEGMENTS_PER_PASS) {
-        let mut ends = BTreeMap::<&str, PartialPage>::new();
-        // Write even if the file seems to have these bytes: after a failed sync, the page cache may hold data that the disk
-        // lacks.
-        let files = log.pass(some, OpenMode::Write, |path, file, pos, bytes| {
-            let end = ends.entry(path).or_default();
-            end.append(pos, bytes, |bytes, pos| write(file, bytes, pos))
-        })?;
-        for (path, mut end) in ends {
-            end.write_all_but(0, |bytes, pos| write(files[path].as_ref(), bytes, pos))?;
-        }
-        sync_together(files.into_values().map(Ok))?;
-    }
-    let Log {
+    let data = disk::parent(dir)?;
+    let mut segments = Segments {
+        io,
         data,
-        files,
-        segments,
-        conditions,
-        ..
-    } = log;
-    drop(files);
-    if !segments.is_empty() {
-        tracing::info!(segments = segments.len(), "replayed the write-ahead log");
+        open: BTreeMap::new(),
+        opened: 0,
+    };
+    let conditions = read_log(disk, dir, |name, pos, bytes| {
+        segments.write(name, pos, bytes)
+    })?;
+    segments.close_all()?;
+    if segments.opened > 0 {
+        tracing::info!(segments = segments.opened, "replayed the write-ahead log");
     }
     let groups = dependent_groups(state);
     if !groups.is_empty() {
@@ -256,33 +264,34 @@ pub(crate) fn dependent_groups(state: &NodeState) -> Vec<u64> {
 
 /// Writes nothing.
 pub(crate) fn preview(disk: &dyn Disk, dir: &Path) -> Preview {
-    let log = match Log::survey(disk, dir) {
-        Ok(log) => log,
-        Err(error) => {
-            return Preview {
-                error: Some(error),
-                ..Preview::default()
-            };
-        }
-    };
+    let data = dir.parent().unwrap_or(dir);
     let (mut incomplete, mut failed_comparison) = (BTreeSet::new(), None);
-    for some in log.segments.chunks(SEGMENTS_PER_PASS) {
-        let compared = log.pass(some, OpenMode::Read, |path, file, pos, bytes| {
-            if !file
-                .read_to_vec(bytes.len(), pos)
-                .is_ok_and(|found| found == bytes)
-            {
-                incomplete.insert(path);
+    let read = read_log(disk, dir, |name, pos, bytes| {
+        let Some(path) = existing_segment(disk, data, name) else {
+            return Ok(());
+        };
+        match disk.open(&path, OpenMode::Read) {
+            Ok(file) => {
+                let found = file.read_to_vec(bytes.len(), pos);
+                if !found.is_ok_and(|found| found == bytes) {
+                    incomplete.insert(path);
+                }
             }
-            Ok(())
-        });
-        failed_comparison = failed_comparison.or(compared.err());
-    }
-    Preview {
-        incomplete: incomplete.iter().map(|path| log.data.join(path)).collect(),
-        conditions: log.conditions,
-        error: None,
-        failed_comparison,
+            Err(error) => failed_comparison = Some(error),
+        }
+        Ok(())
+    });
+    match read {
+        Ok(conditions) => Preview {
+            incomplete: incomplete.into_iter().collect(),
+            conditions,
+            error: None,
+            failed_comparison,
+        },
+        Err(error) => Preview {
+            error: Some(error),
+            ..Preview::default()
+        },
     }
 }
 

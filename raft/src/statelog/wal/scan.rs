@@ -44,61 +44,32 @@ fn judge(stop: Stop, after: After) -> Condition {
     }
 }
 
-/// Where a file's valid frames are.
-pub(super) struct Scan {
-    salt: u64,
-    valid: Vec<Range<u64>>,
-    pub condition: Condition,
-}
-
-impl Scan {
-    /// Calls `each` with the path, position and bytes of every write in the file's valid frames. Holds one frame at a time.
-    pub fn of(
-        file: &dyn DiskFile,
-        mut each: impl FnMut(&str, u64, &[u8]) -> io::Result<()>,
-    ) -> io::Result<Self> {
-        let ([salt, copy], mut condition) = header::read(file)?;
-        let (mut pos, len, mut valid) = (FIRST_FRAME_POS, file.len()?, Vec::new());
-        let copy_fits = salt != copy && is_valid_at(file, copy, pos..len)?;
-        let salt = if copy_fits { copy } else { salt };
-        // A lost header leaves a salt that any producer knows, so a payload could pose as a frame.
-        let may_search = condition == Condition::Intact || !matches!(salt, 0 | u64::MAX);
-        loop {
-            let (invalid, stop) = read_frames(file, salt, pos..len, &mut each)?;
-            valid.push(pos..invalid);
-            let after = may_search.then(|| search::after(file, salt, invalid..len));
-            let after = after.transpose()?.unwrap_or(After::Nothing);
-            // A running node may have written both frames since the read.
-            if matches!(after, After::Frame(_)) && is_valid_at(file, salt, invalid..len)? {
-                pos = invalid;
-                continue;
-            }
-            condition = condition.max(judge(stop, after));
-            match after {
-                After::Frame(next) => pos = next,
-                _ => {
-                    return Ok(Self {
-                        salt,
-                        valid,
-                        condition,
-                    });
-                }
-            }
+/// Calls `each` with the path, position and bytes of every write in the file's valid frames, and returns the file's condition.
+/// Reads the file once, and holds one frame at a time.
+pub(super) fn scan(
+    file: &dyn DiskFile,
+    mut each: impl FnMut(&str, u64, &[u8]) -> io::Result<()>,
+) -> io::Result<Condition> {
+    let ([salt, copy], mut condition) = header::read(file)?;
+    let (mut pos, len) = (FIRST_FRAME_POS, file.len()?);
+    let copy_fits = salt != copy && is_valid_at(file, copy, pos..len)?;
+    let salt = if copy_fits { copy } else { salt };
+    // A lost header leaves a salt that any producer knows, so a payload could pose as a frame.
+    let may_search = condition == Condition::Intact || !matches!(salt, 0 | u64::MAX);
+    loop {
+        let (invalid, stop) = read_frames(file, salt, pos..len, &mut each)?;
+        let after = may_search.then(|| search::after(file, salt, invalid..len));
+        let after = after.transpose()?.unwrap_or(After::Nothing);
+        // A running node may have written both frames since the read.
+        if matches!(after, After::Frame(_)) && is_valid_at(file, salt, invalid..len)? {
+            pos = invalid;
+            continue;
         }
-    }
-
-    /// Reads the same writes again.
-    pub fn repeat(
-        &self,
-        file: &dyn DiskFile,
-        mut each: impl FnMut(&str, u64, &[u8]) -> io::Result<()>,
-    ) -> io::Result<()> {
-        for frames in &self.valid {
-            if read_frames(file, self.salt, frames.clone(), &mut each)?.0 != frames.end {
-                return Err(io::Error::other("two reads of the write-ahead log differ"));
-            }
+        condition = condition.max(judge(stop, after));
+        match after {
+            After::Frame(next) => pos = next,
+            _ => return Ok(condition),
         }
-        Ok(())
     }
 }
 
@@ -263,11 +234,11 @@ mod tests {
             let file = file_with(vec![(vec![1; PAYLOAD], 7); 2], false);
             file.write_all_at(&[&bytes], pos).unwrap();
             let mut writes = 0;
-            let scan = Scan::of(file.as_ref(), |_, _, _| {
+            let condition = scan(file.as_ref(), |_, _, _| {
                 writes += 1;
                 Ok(())
             });
-            assert_eq!((scan.unwrap().condition, writes), expected, "{case}");
+            assert_eq!((condition.unwrap(), writes), expected, "{case}");
         }
     }
 
@@ -280,15 +251,14 @@ mod tests {
             true,
         );
         let mut lengths = Vec::new();
-        let mut each = |path: &str, pos, bytes: &[u8]| {
+        let each = |path: &str, pos, bytes: &[u8]| {
             assert_eq!((path, pos), ("groups/s", 3));
             lengths.push(bytes.len());
             Ok(())
         };
-        let scan = Scan::of(file.as_ref(), &mut each).unwrap();
-        scan.repeat(file.as_ref(), &mut each).unwrap();
-        assert_eq!(lengths, [0, long, 9000, 5].repeat(2));
-        assert_eq!(scan.condition, Condition::Intact);
+        let condition = scan(file.as_ref(), each).unwrap();
+        assert_eq!(lengths, [0, long, 9000, 5]);
+        assert_eq!(condition, Condition::Intact);
     }
 
     #[test]
@@ -302,8 +272,8 @@ mod tests {
                 let mut found = written.clone();
                 (found[one], found[other]) = (!found[one], !found[other]);
                 file.write_all_at(&[&found], FIRST_FRAME_POS).unwrap();
-                let scan = Scan::of(file.as_ref(), |_, _, _| panic!("no frame is valid"));
-                assert_eq!(scan.unwrap().condition, Condition::Torn, "{one}, {other}");
+                let condition = scan(file.as_ref(), |_, _, _| panic!("no frame is valid"));
+                assert_eq!(condition.unwrap(), Condition::Torn, "{one}, {other}");
             }
         }
     }
@@ -321,11 +291,11 @@ mod tests {
             let zeros = vec![0; write + length];
             file.write_all_at(&[&zeros], FIRST_FRAME_POS).unwrap();
             let mut found = Vec::new();
-            let scan = Scan::of(file.as_ref(), |_, _, bytes| {
+            let condition = scan(file.as_ref(), |_, _, bytes| {
                 found.push(bytes.len());
                 Ok(())
             });
-            assert_eq!(scan.unwrap().condition, Condition::Damaged, "{length}");
+            assert_eq!(condition.unwrap(), Condition::Damaged, "{length}");
             assert_eq!(found, [700], "{length}");
         }
     }
@@ -334,7 +304,7 @@ mod tests {
     fn an_unreadable_part_far_behind_the_end_is_damage_and_stops_no_replay() {
         let disk = SimDisk::new();
         let file = file_on(&disk, vec![(vec![1; 700], 7)], false);
-        file.set_len(2 * search::STEP_BYTES as u64).unwrap();
+        file.set_len(3 * search::STEP_BYTES as u64).unwrap();
         // Only the second step of the search fails, which is the last read of an undisturbed scan.
         let (reads, failing) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU32::new(0)));
         let (count, last) = (Arc::clone(&reads), Arc::clone(&failing));
@@ -343,15 +313,15 @@ mod tests {
                 && count.fetch_add(1, Ordering::Relaxed) + 1 == last.load(Ordering::Relaxed);
             fails.then(|| io::ErrorKind::Other.into())
         })));
-        let undisturbed = Scan::of(file.as_ref(), |_, _, _| Ok(())).unwrap();
-        assert_eq!(undisturbed.condition, Condition::Intact);
+        let undisturbed = scan(file.as_ref(), |_, _, _| Ok(())).unwrap();
+        assert_eq!(undisturbed, Condition::Intact);
         failing.store(reads.swap(0, Ordering::Relaxed), Ordering::Relaxed);
         let mut writes = 0;
-        let scan = Scan::of(file.as_ref(), |_, _, _| {
+        let condition = scan(file.as_ref(), |_, _, _| {
             writes += 1;
             Ok(())
         });
-        assert_eq!((scan.unwrap().condition, writes), (Condition::Damaged, 1));
+        assert_eq!((condition.unwrap(), writes), (Condition::Damaged, 1));
     }
 
     #[test]
@@ -376,8 +346,8 @@ mod tests {
             let forged = forged.read_to_vec(200, FIRST_FRAME_POS).unwrap();
             let file = file_with(vec![(forged, 7)], false);
             file.write_all_at(&[&[fill; 512]], 0).unwrap();
-            let scan = Scan::of(file.as_ref(), |_, _, _| panic!("no frame is valid")).unwrap();
-            assert_eq!(scan.condition, Condition::Damaged);
+            let condition = scan(file.as_ref(), |_, _, _| panic!("no frame is valid")).unwrap();
+            assert_eq!(condition, Condition::Damaged);
         }
     }
 
@@ -388,7 +358,7 @@ mod tests {
         lookalike.put_u32_le(1 << 20);
         let file = file_with(vec![(lookalike.repeat(32 << 10), 7)], false);
         file.write_all_at(&[b"x"], FIRST_FRAME_POS + 1000).unwrap();
-        let scan = Scan::of(file.as_ref(), |_, _, _| panic!("no frame is valid")).unwrap();
-        assert_eq!(scan.condition, Condition::Damaged);
+        let condition = scan(file.as_ref(), |_, _, _| panic!("no frame is valid")).unwrap();
+        assert_eq!(condition, Condition::Damaged);
     }
 }

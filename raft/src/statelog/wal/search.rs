@@ -7,7 +7,7 @@ use super::frame::{HEADER_LEN, Header};
 use super::trailer::Trailer;
 use crate::disk::DiskFile;
 
-/// Each step searches this many positions, and reads twice as many bytes. No frame is longer.
+/// Each step searches this many positions, and looks at twice as many bytes. No frame is longer.
 pub(super) const STEP_BYTES: usize = 4 << 20;
 /// Bounds a step through payloads that look like frames. It then goes on for trailers only, which are short.
 const MAX_HASHED_BYTES: usize = 16 * STEP_BYTES;
@@ -27,10 +27,9 @@ pub(super) enum After {
 
 /// Searches `rest`, which begins with the invalid frame.
 pub(super) fn after(file: &dyn DiskFile, salt: u64, rest: Range<u64>) -> io::Result<After> {
-    let (invalid, mut after) = (rest.start, After::Nothing);
+    let (invalid, mut after, mut bytes) = (rest.start, After::Nothing, Vec::new());
     for start in rest.clone().step_by(STEP_BYTES) {
-        let length = (rest.end - start).min(2 * STEP_BYTES as u64);
-        let bytes = match file.read_to_vec(length as usize, start) {
+        match slide(file, &mut bytes, start..rest.end) {
             // A bad sector far behind the log's end must not keep the node down.
             Err(error) if start != invalid => {
                 tracing::warn!(%error, pos = start, "a part of the write-ahead log cannot be read");
@@ -38,7 +37,7 @@ pub(super) fn after(file: &dyn DiskFile, salt: u64, rest: Range<u64>) -> io::Res
                 continue;
             }
             read => read?,
-        };
+        }
         let (mut budget, mut from) = (MAX_HASHED_BYTES, usize::from(start == invalid));
         while let Some(at) = next_candidate(&bytes, from) {
             from = at + 1;
@@ -64,6 +63,19 @@ pub(super) fn after(file: &dyn DiskFile, salt: u64, rest: Range<u64>) -> io::Res
         }
     }
     Ok(after)
+}
+
+/// Turns the previous step's `bytes` into those of the step at the start of `rest`. Reads only what they lack.
+fn slide(file: &dyn DiskFile, bytes: &mut Vec<u8>, rest: Range<u64>) -> io::Result<()> {
+    bytes.drain(..STEP_BYTES.min(bytes.len()));
+    let (kept, length) = (
+        bytes.len(),
+        (rest.end - rest.start).min(2 * STEP_BYTES as u64) as usize,
+    );
+    if kept < length {
+        bytes.extend_from_slice(&file.read_to_vec(length - kept, rest.start + kept as u64)?);
+    }
+    Ok(())
 }
 
 /// The first position of this step, from `at` on, whose body length is above 0 and below 16 MiB. This loop sees every byte of a

@@ -26,7 +26,7 @@ const ROOMY: u64 = 256 << 10;
 const TIGHT: u64 = 20 << 10;
 /// The first size of a growing file. It holds a write of each of [`MANY`] groups.
 const FIRST_FILE: u64 = 256 << 10;
-/// Enough for a log to grow, and for a replay in two passes.
+/// Enough for a log to grow.
 const MANY: u64 = 130;
 
 #[derive(Debug, Default)]
@@ -245,6 +245,45 @@ fn the_log_grows_only_with_many_groups_and_is_replayed_whole() {
         assert_eq!(wal_lengths(&disk), [size; 2]);
         node.assert_survives(&disk);
     }
+}
+
+#[test]
+fn a_start_reads_the_log_once() {
+    // The search after the last frame takes three steps.
+    for (groups, file_bytes) in [(MANY, 8 * FIRST_FILE), (GROUPS, 12 << 20)] {
+        let disk = SimDisk::new();
+        let mut node = Node::open_groups(&disk, 0..groups).unwrap();
+        node.state
+            .share_syncs(2 * file_bytes, Arc::new(Counter::default()));
+        node.begin_term(1).unwrap();
+        node.produce(1, 30).unwrap();
+        disk.crash(0, Loss::DropAll);
+        let io = crate::journal_support::sim_io(&disk);
+        StateLog::open(io.clone(), &data().join("state")).unwrap();
+        // The reader of each file's frames looks ahead by less than this.
+        let most = 2 * (file_bytes + (320 << 10));
+        let read = io.watch.counts().read_bytes;
+        assert!(read < most, "{read} of {most}");
+        node.assert_survives(&disk);
+    }
+}
+
+#[test]
+fn a_replay_that_runs_out_of_descriptors_loses_nothing() {
+    let disk = SimDisk::new();
+    let mut node = Node::sharing(&disk, ROOMY);
+    node.produce(1, 3).unwrap();
+    disk.crash(0, Loss::DropAll);
+    let opens = AtomicU64::new(0);
+    disk.set_fault(Some(Box::new(move |call, path| {
+        // The period is long enough for a retry to succeed.
+        let is_open = call == Call::Open && has_extension(path, "seg");
+        let fails = is_open && opens.fetch_add(1, Ordering::Relaxed) % 5 == 4;
+        fails.then(|| io::Error::from_raw_os_error(libc::EMFILE))
+    })));
+    StateLog::open(crate::journal_support::sim_io(&disk), &data().join("state")).unwrap();
+    disk.set_fault(None);
+    node.assert_survives(&disk);
 }
 
 #[test]

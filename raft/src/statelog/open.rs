@@ -105,9 +105,10 @@ impl StateLog {
         let quarantine = Quarantine::new(disk.as_ref(), data, io.clock.now_micros());
         let files = rewrite_differing_copies(disk.as_ref(), &quarantine, dir, &copies, &scan)
             .map_err(wrap)?;
-        replay(&io, dir, &state, &scan.file_marks).map_err(wrap)?;
+        let wal_file_bytes = replay(&io, dir, &state, &scan.file_marks).map_err(wrap)?;
         let peers = scan.peers.unwrap_or_default();
         let log = Self::from_parts(io, dir, files, state, peers, scan.file_marks);
+        log.wal.resume_at(wal_file_bytes, log.groups().len());
         if !log.clean_shutdowns.lock().is_empty() {
             log.append_blocking(vec![Record::Opened]).map_err(wrap)?;
         }

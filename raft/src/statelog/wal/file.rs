@@ -202,6 +202,10 @@ impl WalFile {
             Some(file) => file,
             None => self.file.insert(open_or_create(&*io.disk, &self.path)?),
         };
+        if file.len()? == HEADER_BYTES {
+            // The header may name the file's earlier length, and a power loss during the growth would then look like damage.
+            header::write(file.as_ref(), 0, HEADER_BYTES)?;
+        }
         let bytes = grow(file.as_ref(), bytes)?;
         if bytes < MIN_FILE_BYTES {
             return Err(io::ErrorKind::StorageFull.into());
@@ -221,7 +225,7 @@ impl WalFile {
     pub fn create(&self, disk: &dyn Disk) -> io::Result<()> {
         match self.file {
             Some(_) => Ok(()),
-            None => leave_empty(disk, &self.path),
+            None => leave_empty(disk, &self.path, 0),
         }
     }
 }
@@ -241,11 +245,11 @@ fn drop_frames(file: &dyn DiskFile) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Leaves a file with only a header at `path`. An intact file stays intact at every step.
-pub(super) fn leave_empty(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+/// Leaves a file with only a header at `path`, which remembers `earlier_len`. An intact file stays intact at every step.
+pub(super) fn leave_empty(disk: &dyn Disk, path: &Path, earlier_len: u64) -> io::Result<()> {
     let file = open_or_create(disk, path)?;
     drop_frames(file.as_ref())?;
-    header::write(file.as_ref(), 0, HEADER_BYTES)
+    header::write(file.as_ref(), 0, earlier_len.max(HEADER_BYTES))
 }
 
 /// Extends the file to at least `bytes`, unless the disk is too full for that. Returns its length.

@@ -23,7 +23,7 @@ pub(super) enum Condition {
     Damaged,
 }
 
-/// Writes the header of a file that durably has `len` bytes, and syncs it.
+/// Writes the header of a file that durably has `len` bytes, and syncs it. A file that is only a header may name the length that it had.
 pub(super) fn write(file: &dyn DiskFile, salt: u64, len: u64) -> io::Result<()> {
     let len = u32::try_from(len).expect("the file is below 4 GiB");
     let (copy, salt) = ((!salt).to_le_bytes(), salt.to_le_bytes());
@@ -53,4 +53,13 @@ pub(super) fn read(file: &dyn DiskFile) -> io::Result<([u64; 2], Condition)> {
         Condition::Damaged
     };
     Ok(([salt, !inverted], condition))
+}
+
+/// The length that an intact header names; 0 for any other.
+pub(super) fn recorded_len(file: &dyn DiskFile) -> io::Result<u64> {
+    if read(file)?.1 != Condition::Intact {
+        return Ok(0);
+    }
+    let field = file.read_to_vec(4, HEADER_BYTES - 4)?;
+    Ok(field.as_slice().try_get_u32_le().map_or(0, u64::from))
 }

@@ -11,7 +11,7 @@
 //! From logical version 8 both files always exist, so a missing one is damage, and each frame has a trailer.
 //!
 //! A checkpoint costs a sync for each segment, however little that has got. So the files may grow with the Raft groups that they
-//! cover, which keeps the syncs per byte low.
+//! cover, which keeps the syncs per byte low. A start empties them, and they return to their size when they are first needed.
 //!
 //! Frames that shrink are compressed, since a volume limits bytes as well as operations.
 //!
@@ -28,6 +28,7 @@ mod trailer;
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
@@ -95,6 +96,12 @@ pub(crate) struct Wal {
     queue: Mutex<SyncQueue>,
     /// Locked during an append, a checkpoint or an erasure.
     files: [Mutex<WalFile>; 2],
+    /// Set by each file's first checkpoint. Until then it has no writes, so nobody needs to wait while it gets its size.
+    is_created: [AtomicBool; 2],
+    /// Held during a first checkpoint. One file at a time is ready in half the time.
+    creation: Mutex<()>,
+    /// A file's size before this start, and the Raft groups that the node had at the start.
+    earlier: OnceLock<(u64, usize)>,
     /// The Raft groups that the next erasure covers.
     to_erase: Mutex<BTreeSet<u64>>,
 }
@@ -128,6 +135,9 @@ impl Wal {
             concurrent_syncers: Arc::default(),
             queue: Mutex::default(),
             files: FILE_NAMES.map(|name| Mutex::new(WalFile::new(dir.join(name)))),
+            is_created: Default::default(),
+            creation: Mutex::default(),
+            earlier: OnceLock::new(),
             to_erase: Mutex::default(),
         })
     }
@@ -141,6 +151,11 @@ impl Wal {
                 entropy,
             });
         }
+    }
+
+    /// Lets growing files begin at `file_bytes`, as far as so many Raft groups need that.
+    pub(super) fn resume_at(&self, file_bytes: u64, groups: usize) {
+        self.earlier.get_or_init(|| (file_bytes, groups));
     }
 
     /// Creates the files that are not in use, without frames. Blocks.
@@ -182,13 +197,13 @@ impl Wal {
 
     /// Checkpoints every WAL file that has writes of this Raft group. Writes in flight are not covered. Blocks.
     pub fn checkpoint_group(&self, group: u64) -> io::Result<()> {
-        self.files.iter().try_for_each(|file| {
-            let file = file.lock();
-            match file.has_writes_of(group) {
-                true => self.checkpoint(file),
-                false => Ok(()),
+        for (file, is_created) in self.files.iter().zip(&self.is_created) {
+            let file = is_created.load(Ordering::SeqCst).then(|| file.lock());
+            if let Some(file) = file.filter(|file| file.has_writes_of(group)) {
+                self.checkpoint(file)?;
             }
-        })
+        }
+        Ok(())
     }
 
     /// Removes every copy of this Raft group's earlier writes, in the background. One file at a time, so appends use the other.
@@ -311,8 +326,7 @@ impl Wal {
                     file.needs_checkpoint = true;
                     drop(file);
                     let wal = Arc::clone(self);
-                    // A failure is reported to `Io::fatal`.
-                    let job = move || drop(wal.checkpoint(wal.files[index].lock()));
+                    let job = move || wal.make_room(index);
                     self.io.offload.run(Box::new(job));
                 }
                 Err(error) => {
@@ -324,8 +338,26 @@ impl Wal {
         WalOutcome::Declined
     }
 
+    /// Checkpoints a file that is full, or creates it. A failure is reported to `Io::fatal`.
+    fn make_room(&self, index: usize) {
+        let is_created = &self.is_created[index];
+        let _one_creation = (!is_created.load(Ordering::SeqCst)).then(|| self.creation.lock());
+        let mut file = self.files[index].lock();
+        let emptied = self.empty(&mut file);
+        // Before the file is unlocked, and so before its first write.
+        is_created.store(true, Ordering::SeqCst);
+        if let Err(error) = emptied {
+            self.fail(file, &error);
+        }
+    }
+
     fn checkpoint(&self, mut file: MutexGuard<'_, WalFile>) -> io::Result<()> {
-        let bytes = self.next_size(&file);
+        let done = self.empty(&mut file);
+        done.inspect_err(|error| self.fail(file, error))
+    }
+
+    fn empty(&self, file: &mut WalFile) -> io::Result<()> {
+        let bytes = self.next_size(file);
         let before = file.len();
         let done = file.checkpoint(&self.io, bytes, self.settings().entropy.next_u64());
         if before > 0 && file.len() > before {
@@ -334,10 +366,10 @@ impl Wal {
                 "a file of the write-ahead log has grown"
             );
         }
-        done.inspect_err(|error| self.fail(file, error))
+        done
     }
 
-    /// The least size of a file after its checkpoint. Only a full one grows, to at most twice its size.
+    /// The least size of a file after its checkpoint. A full one grows to at most twice its size, and a new one to its size before the start.
     fn next_size(&self, file: &WalFile) -> u64 {
         let WalSettings {
             file_bytes, grows, ..
@@ -345,9 +377,13 @@ impl Wal {
         if !grows || !file.needs_checkpoint || self.io.space.level() != SpaceLevel::Enough {
             return file_bytes;
         }
-        let growth = 1 + file.groups().saturating_sub(GROUPS_WITHOUT_GROWTH) / GROUPS_PER_SIZE;
+        let (most, groups) = match file.len() {
+            0 => self.earlier.get().copied().unwrap_or_default(),
+            len => (2 * len, file.groups()),
+        };
+        let growth = 1 + groups.saturating_sub(GROUPS_WITHOUT_GROWTH) / GROUPS_PER_SIZE;
         let wanted = file_bytes * growth.min(MAX_GROWTH) as u64;
-        let wanted = wanted.min(2 * file.len()).min(MAX_FILE_BYTES);
+        let wanted = wanted.min(most).min(MAX_FILE_BYTES);
         if wanted <= file.len() {
             return file_bytes;
         }

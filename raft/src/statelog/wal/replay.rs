@@ -8,7 +8,7 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use super::file::leave_empty;
-use super::header::Condition;
+use super::header::{self, Condition};
 use super::scan::scan;
 use super::{FILE_NAMES, sync_together};
 use crate::datadir::quarantine::Quarantine;
@@ -189,13 +189,13 @@ impl PartialPage {
     }
 }
 
-/// Repeats the writes in their segments and syncs those, then empties the WAL. Blocks.
+/// Repeats the writes in their segments and syncs those, then empties the WAL. Returns the size that its files had. Blocks.
 pub(in crate::statelog) fn replay(
     io: &Io,
     dir: &Path,
     state: &NodeState,
     marks: &FileMarks,
-) -> io::Result<()> {
+) -> io::Result<u64> {
     replay_and_empty(io, dir, state, marks).map_err(|error| {
         let reason = format!(
             "the replay of the write-ahead log failed, and the next start repeats it: {error}"
@@ -204,7 +204,7 @@ pub(in crate::statelog) fn replay(
     })
 }
 
-fn replay_and_empty(io: &Io, dir: &Path, state: &NodeState, marks: &FileMarks) -> io::Result<()> {
+fn replay_and_empty(io: &Io, dir: &Path, state: &NodeState, marks: &FileMarks) -> io::Result<u64> {
     let disk = io.disk.as_ref();
     let data = disk::parent(dir)?;
     let mut segments = Segments {
@@ -243,9 +243,11 @@ fn replay_and_empty(io: &Io, dir: &Path, state: &NodeState, marks: &FileMarks) -
             tracing::warn!(aside = %aside.display(), "the write-ahead log is damaged; only its intact frames were replayed");
         }
     }
+    let file_bytes = last_file_size(disk, dir)?;
     for path in FILE_NAMES.map(|name| dir.join(name)) {
         if marks.has_wal_of_version_8 {
-            io.space.with_reserve(disk, || leave_empty(disk, &path))?;
+            io.space
+                .with_reserve(disk, || leave_empty(disk, &path, file_bytes))?;
         } else if disk.is_file(&path)? {
             // Empty the file durably first. A power loss could undo the unsynced removal, and old writes would be replayed after a
             // truncation.
@@ -253,7 +255,19 @@ fn replay_and_empty(io: &Io, dir: &Path, state: &NodeState, marks: &FileMarks) -
             disk.remove_file(&path)?;
         }
     }
-    Ok(())
+    Ok(file_bytes)
+}
+
+/// The size of the larger file when the log was last in use.
+fn last_file_size(disk: &dyn Disk, dir: &Path) -> io::Result<u64> {
+    let mut bytes = 0;
+    for path in FILE_NAMES.map(|name| dir.join(name)) {
+        if disk.is_file(&path)? {
+            let file = disk.open(&path, OpenMode::Read)?;
+            bytes = bytes.max(header::recorded_len(file.as_ref())?);
+        }
+    }
+    Ok(bytes)
 }
 
 /// The Raft groups whose last writes may be only in the log. A clean shutdown syncs a group's segments.

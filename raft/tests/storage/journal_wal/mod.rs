@@ -247,6 +247,52 @@ fn the_log_grows_only_with_many_groups_and_is_replayed_whole() {
     }
 }
 
+/// A stopped node of logical version 8 with so many groups, whose files had `file_bytes` two starts ago.
+fn with_earlier_log(groups: u64, file_bytes: u64) -> SimDisk {
+    let disk = SimDisk::new();
+    let mut node = Node::open_groups(&disk, 0..groups).unwrap();
+    node.state
+        .share_syncs(2 * file_bytes, Arc::new(Counter::default()));
+    node.begin_term(1).unwrap();
+    node.produce_compressed(2).unwrap();
+    assert_eq!(wal_lengths(&disk), [file_bytes; 2]);
+    node.assert_survives(&disk);
+    assert_eq!(wal_lengths(&disk), [28; 2]);
+    disk.crash(0, Loss::DropAll);
+    disk
+}
+
+#[test]
+fn a_log_starts_at_the_size_that_it_had_if_the_node_still_needs_that() {
+    for (groups, had, size) in [(MANY, 5, 5), (80, 5, 3), (GROUPS, 5, 1)] {
+        let disk = with_earlier_log(groups, had * FIRST_FILE);
+        let mut node = Node::growing(&disk, groups);
+        node.produce(1, 2).unwrap();
+        assert_eq!(wal_lengths(&disk), [size * FIRST_FILE; 2], "{groups}");
+        node.assert_survives(&disk);
+    }
+}
+
+#[test]
+fn a_power_loss_while_the_log_returns_to_its_size_is_no_damage() {
+    for change in 0.. {
+        let disk = with_earlier_log(GROUPS, 2 * FIRST_FILE);
+        let mut node = Node::growing(&disk, GROUPS);
+        disk.power_off_at(disk.changes() + change / 3);
+        let finished = node.produce(1, 2);
+        let loss = [Loss::DropAll, Loss::Tear, Loss::KeepSome][change as usize % 3];
+        disk.crash(change, loss);
+        let found = Node::open(&disk).unwrap().acknowledged;
+        for (found, acknowledged) in found.iter().zip(&node.acknowledged) {
+            assert!(found.starts_with(acknowledged), "change {change}");
+        }
+        assert!(!has_suspects(&disk), "change {change}");
+        if finished.is_some() {
+            break;
+        }
+    }
+}
+
 #[test]
 fn a_start_reads_the_log_once() {
     // The search after the last frame takes three steps.

@@ -401,6 +401,7 @@ fn only_the_listed_files_extend_the_registry_of_replicas() {
 fn only_the_listed_files_extend_the_journal() {
     let allowed = [
         "journal/append.rs",
+        "journal/checkpoint.rs",
         "journal/files.rs",
         "journal/gap/holding.rs",
         "journal/history/file.rs",

@@ -37,6 +37,8 @@ use super::group::Group;
 use super::groups::Groups;
 use super::leadership::{HeartbeatSchedule, SickChecks};
 use super::peer_query::ask_group_states;
+use crate::disk::{gate, visit_each};
+use crate::journal::Journal;
 use crate::rpc::{CallOptions, Class, PeerEvent, PeerTable, RpcError, RpcPeer, methods};
 use crate::timers;
 
@@ -44,6 +46,8 @@ use crate::timers;
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// How often changed synced offsets and commit positions are flushed to the state log.
 const CHECKPOINT_FLUSH_INTERVAL: Duration = Duration::from_millis(100);
+/// The logs' checkpoints are taken at every so many of those flushes, and more rarely with many replicas.
+const FLUSHES_PER_LOG_CHECKPOINT: u32 = 2;
 /// The most Raft groups that one sweep quiesces.
 const GROUPS_PER_MESSAGE: usize = 512;
 
@@ -63,6 +67,7 @@ impl Groups {
         let (mut schedule, mut sick) = (HeartbeatSchedule::default(), SickChecks::default());
         let (mut round, mut sweeps, mut must_ask_about_all) = (0_usize, 0_u32, false);
         let (mut was_cut, mut reopening) = (false, tokio::task::JoinSet::new());
+        let (mut flushes, mut checkpointing) = (0_u32, tokio::task::JoinSet::new());
         loop {
             tokio::select! {
                 biased;
@@ -85,6 +90,10 @@ impl Groups {
                 _ = marks.tick() => {
                     self.flush_checkpoints();
                     self.enforce_tail_cache_budget();
+                    flushes = flushes.wrapping_add(1);
+                    if flushes.is_multiple_of(FLUSHES_PER_LOG_CHECKPOINT * self.pause_factor()) {
+                        self.checkpoint_logs(&mut checkpointing);
+                    }
                 }
                 _ = sweep.tick() => {
                     sweeps = sweeps.wrapping_add(1);
@@ -111,6 +120,25 @@ impl Groups {
                 }
             }
         }
+    }
+
+    /// Takes the checkpoints that are due, one after the other in a task, unless the last such task is still running.
+    fn checkpoint_logs(&self, running: &mut tokio::task::JoinSet<()>) {
+        while running.try_join_next().is_some() {}
+        let due = self.select(|group| group.journal.is_checkpoint_due());
+        if due.is_empty() || !running.is_empty() {
+            return;
+        }
+        let due = Vec::from_iter(due.iter().map(|group| Arc::clone(&group.journal)));
+        let checkpoint = |journal: Arc<Journal>| {
+            if let Ok(_admission) = journal.owner().admit(gate::Work::Background)
+                && !journal.hangs()
+            {
+                journal.checkpoint();
+            }
+        };
+        let io = self.io.clone();
+        running.spawn(async move { visit_each(&io, due, checkpoint).await });
     }
 
     /// When the node's tail cache budget is nearly used up, evicts from quiesced replicas first, then from those above an

@@ -292,7 +292,9 @@ pub(crate) fn producer_tables(disk: &dyn Disk, dir: &Path, owner: SnapshotOwner)
 
 /// Removes the saved producer tables, which no longer fit the log. A start rebuilds the table. Blocks.
 pub(crate) fn forget_producers(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    crate::disk::remove_if_there(disk, &dir.join(producers::FILE_NAME))?;
+    for name in [producers::RECENT_FILE, producers::FILE_NAME] {
+        crate::disk::remove_if_there(disk, &dir.join(name))?;
+    }
     strip_producer_tables(disk, dir)?;
     disk.sync_dir(dir)
 }

@@ -233,6 +233,8 @@ pub struct Io {
     cluster: Arc<OnceLock<ClusterMark>>,
     /// Set by [`Io::index_record_times`].
     time_indexes: Arc<OnceLock<()>>,
+    /// Set by [`Io::save_recent_producers`].
+    recent_producers: Arc<OnceLock<()>>,
     /// Whether a write or sync has failed, and the callback that records the failure.
     failure_state: Arc<FailureState>,
     /// Set in the copy that belongs to one replica.
@@ -258,6 +260,7 @@ impl Io {
             data_dir: home,
             cluster: Arc::default(),
             time_indexes: Arc::default(),
+            recent_producers: Arc::default(),
             failure_state: Arc::default(),
             gating: None,
         }
@@ -283,6 +286,15 @@ impl Io {
     /// Records the node's cluster. Only the first call has an effect.
     pub fn has_joined(&self, cluster_id: [u8; 16]) {
         let _ = self.cluster.set(ClusterMark::of(cluster_id));
+    }
+
+    /// Lets checkpoints save producer tables. Binaries before logical version 9 would leave an outdated one after a repair.
+    pub fn save_recent_producers(&self) {
+        let _ = self.recent_producers.set(());
+    }
+
+    pub(crate) fn saves_recent_producers(&self) -> bool {
+        self.recent_producers.get().is_some()
     }
 
     /// The cluster mark for this node's sidecar files; 0 before it has joined.

@@ -290,6 +290,7 @@ impl Journal {
         let rolls = inner.metadata.starts_new_segment(&batch);
         // The log's first batch seals nothing. Its save would double the syncs of the first write to a wide topic.
         let seals = rolls && batch.base_offset() > 0;
+        inner.count_for_checkpoint(pos.index, batch.len());
         if inner.producer_persistence.count_appended(batch.len()) || seals {
             self.schedule_producer_save(inner, pos);
         }

@@ -21,6 +21,7 @@
 //! `locks` has the order of all locks. The journal must not know openraft, gRPC, or what messages mean apart from their times.
 
 mod append;
+mod checkpoint;
 mod config;
 mod files;
 pub(crate) mod gap;
@@ -191,6 +192,7 @@ struct JournalState {
     metadata: LogMetadata,
     producers: ProducerTable,
     producer_persistence: PersistState,
+    checkpoints: checkpoint::CheckpointSchedule,
     tail_cache: TailCache,
     write_queue: WriteQueue,
     vote: Option<VoteRecord>,

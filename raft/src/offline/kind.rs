@@ -73,7 +73,7 @@ pub fn by_name(name: &str) -> Option<FileKind> {
         identity::LOCK_NAME => Some(FileKind::Lock),
         "formation" => Some(FileKind::Formation),
         "snapshot" | "snapshot.before" => Some(FileKind::Snapshot),
-        producers::FILE_NAME => Some(FileKind::Producers),
+        producers::FILE_NAME | producers::RECENT_FILE => Some(FileKind::Producers),
         "suspect" => Some(FileKind::Suspect),
         version_mark::FILE_NAME => Some(FileKind::Version),
         "renewed" => Some(FileKind::Renewed),

@@ -3,6 +3,7 @@
 mod history_blocks;
 mod history_files;
 mod journal_basics;
+mod journal_checkpoints;
 mod journal_crash;
 mod journal_damage;
 mod journal_faults;

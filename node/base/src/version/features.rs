@@ -154,6 +154,8 @@ features! {
     FENCED_CUTS = "fenced-cuts", 9, always, "giving up damage reuses no id, and leaves no transaction without an outcome";
     /// The controller holds tenants, and applies their limits to topics.
     TENANTS = "tenants", 9, always, "the topics with a prefix can have limits and defaults";
+    /// Checkpoints write `producers.recent`, which an earlier binary's repair would not remove.
+    RECENT_PRODUCERS = "recent-producers", 9, always, "a start after a crash reads only the last moments of each partition";
 }
 
 /// The feature of that name.

@@ -11,7 +11,7 @@ use crate::config::{HostPort, NodeConfig, StorageConfig};
 use crate::controller::cluster_settings::ClusterSettings;
 use crate::disk_space::{Floors, FloorsError};
 use crate::version::{
-    LATEST, SERVED_FROM, WAL_COMPRESSION,
+    LATEST, RECENT_PRODUCERS, SERVED_FROM, WAL_COMPRESSION,
     mark::{self, StartError},
 };
 use imprint_node_core::Core;
@@ -148,6 +148,10 @@ pub(super) async fn enable_formats(state: Arc<StateLog>, io: Io, core: Arc<Core>
     let active = states.wait_for(|state| state.versions.is_on(WAL_COMPRESSION));
     if active.await.is_ok() {
         state.compress_shared_syncs();
+    }
+    let active = states.wait_for(|state| state.versions.is_on(RECENT_PRODUCERS));
+    if active.await.is_ok() {
+        io.save_recent_producers();
     }
 }
 

@@ -13,7 +13,7 @@ use crate::journal::scan::valid_prefix::{ScanDepth, ValidPrefix, walk_segment};
 use crate::journal::segment::{FirstStamp, LastBatch, Segment, SegmentState};
 use crate::journal::{Journal, JournalState};
 
-/// The most bytes of the active segment whose records wait in memory. A start after a crash reads these again.
+/// The most bytes of the active segment whose records wait in memory, if no checkpoint comes first.
 const SAVE_EVERY_BYTES: u64 = 1 << 20;
 /// The most records that wait in memory, however short their blocks are.
 const SAVE_EVERY_RECORDS: usize = 16;
@@ -439,6 +439,19 @@ impl<'j> Indexer<'j> {
             Err(error) => {
                 tracing::warn!(path = %path.display(), %error, "a segment's index could not be saved");
             }
+        }
+    }
+
+    /// Saves the active segment's unsaved records, while the writer may append, truncate or delete.
+    pub(in crate::journal) fn save_active_beside_writer(&self) {
+        let Some(active) = self.journal.inner.lock().metadata.segments.back().cloned() else {
+            return;
+        };
+        // A truncation holds this lock from shortening the file until it has shortened the index in memory.
+        let _no_truncation = active.index_scan.lock();
+        let _unchanged = active.sidecar_lock.lock();
+        if self.journal.has_segment(active.name.base_offset) {
+            self.write_unsaved_records(&active);
         }
     }
 

@@ -56,7 +56,7 @@ use imprint_proto::batch::{AdmittedBatch, ProducerStamp, StampedBatch};
 pub(crate) use forget::forget_entry;
 pub(super) use persist::PersistState;
 pub use persist::SpareTables;
-pub(crate) use persist::{FILE_NAME, OUTDATED_FILE, mark_outdated};
+pub(crate) use persist::{FILE_NAME, OUTDATED_FILE, RECENT_FILE, mark_outdated};
 pub use table::{ProducerRefusal, StoredBefore};
 
 use super::{ControlKind, LogPos, VoidOutcome};

@@ -6,6 +6,9 @@
 //!
 //! The file may be ahead of the log. Committed entries are the same on every replica, and a replica can't lead until it has
 //! caught up, so entries that the table already covers are skipped when they arrive.
+//!
+//! Between those saves, each checkpoint overwrites `producers.recent` without a sync. That file only shortens the replay: it counts if the
+//! log has its last entry, and never stands in for a lost table.
 
 use std::io;
 use std::num::NonZeroU32;
@@ -18,7 +21,9 @@ use bytes::Bytes;
 use super::record::{TableError, decode, encode};
 use super::table::CommittedProducers;
 use super::{Judgement, ProducerTable};
-use crate::disk::{Disk, gate, is_no_space, read_if_there, remove_if_there, replace_file};
+use crate::disk::{
+    Disk, OpenMode, gate, is_no_space, read_if_there, remove_if_there, replace_file,
+};
 use crate::journal::config::OpenError;
 use crate::journal::writer::Work;
 use crate::journal::{Journal, JournalState, LogPos, SnapshotPoint, StoredEntry};
@@ -27,6 +32,8 @@ use imprint_proto::batch::AdmittedBatch;
 
 /// The file's name in a group's directory.
 pub(crate) const FILE_NAME: &str = "producers";
+/// The table as of the last checkpoint, in the same format.
+pub(crate) const RECENT_FILE: &str = "producers.recent";
 /// An empty file beside it: the saved tables may contradict a gap.
 pub(crate) const OUTDATED_FILE: &str = "outdated-producers";
 
@@ -35,7 +42,7 @@ pub(crate) fn mark_outdated(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     replace_file(disk, &dir.join(OUTDATED_FILE), &[])
 }
 
-/// Bytes appended between saves of the table, which is what a start after a crash replays: [`APPENDED_BYTES_PER_SAVED_BYTE`] times
+/// Bytes appended between saves of the table, which is the most that a start after a crash replays: [`APPENDED_BYTES_PER_SAVED_BYTE`] times
 /// the table's size, within these limits.
 const SAVE_EVERY_BYTES: RangeInclusive<u64> = 4 << 20..=64 << 20;
 const APPENDED_BYTES_PER_SAVED_BYTE: u64 = 32;
@@ -56,7 +63,7 @@ pub(in crate::journal) struct PersistState {
     bytes_since_save: u64,
     /// A save has been started, and has not taken the table yet.
     is_save_queued: bool,
-    /// The size of the file that was saved last.
+    /// The table's size when it was last encoded for a file.
     saved_bytes: u64,
     /// The table is incomplete, because entries that it must be rebuilt from are damaged.
     is_incomplete: bool,
@@ -82,8 +89,17 @@ impl PersistState {
     pub fn count_appended(&mut self, bytes: u64) -> bool {
         self.bytes_since_save += bytes;
         let (least, most) = SAVE_EVERY_BYTES.into_inner();
-        let due = self.saved_bytes * APPENDED_BYTES_PER_SAVED_BYTE;
-        self.bytes_since_save >= due.clamp(least, most)
+        self.bytes_since_save >= self.bytes_worth_a_save().clamp(least, most)
+    }
+
+    /// The appended bytes beside which a save of the table costs little.
+    pub fn bytes_worth_a_save(&self) -> u64 {
+        self.saved_bytes * APPENDED_BYTES_PER_SAVED_BYTE
+    }
+
+    /// Whether checkpoints could save the table more often than its synced saves do.
+    fn is_small(&self) -> bool {
+        self.bytes_worth_a_save() < *SAVE_EVERY_BYTES.start()
     }
 
     /// Schedules a save for when the entry at `index` is committed.
@@ -275,20 +291,82 @@ impl Journal {
         Ok(())
     }
 
+    /// The encoded table for a checkpoint, unless that would save nothing or cost too much.
+    fn recent_table(&self) -> Option<Bytes> {
+        let mut inner = self.inner.lock();
+        let (saves, table) = (&inner.producer_persistence, inner.producers.committed());
+        let is_used = saves.producers_recorded_in_state_log || inner.producers.has_state();
+        let is_new = saves.saved_upto < table.last_applied();
+        if !is_used || !is_new || saves.is_incomplete || !saves.is_small() {
+            return None;
+        }
+        let bytes = encode(self.group, self.io.cluster(), table);
+        inner.producer_persistence.saved_bytes = bytes.len() as u64;
+        inner.producer_persistence.is_small().then_some(bytes)
+    }
+
+    /// Overwrites [`RECENT_FILE`] in place, since file systems write a file at once if it was emptied or renamed over another.
+    pub(in crate::journal) fn write_recent_producers(&self) -> io::Result<()> {
+        let may_write = self.io.saves_recent_producers() && !self.io.space.is_full();
+        let Some(bytes) = may_write.then(|| self.recent_table()).flatten() else {
+            return Ok(());
+        };
+        let (disk, path) = (self.io.disk.as_ref(), self.dir.join(RECENT_FILE));
+        let file = match disk.open(&path, OpenMode::Write) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                disk.open(&path, OpenMode::CreateNew)?
+            }
+            opened => opened?,
+        };
+        file.write_all_at(&[&bytes], 0)?;
+        match file.len()? > bytes.len() as u64 {
+            true => file.set_len(bytes.len() as u64),
+            false => Ok(()),
+        }
+    }
+
+    /// The table of the last checkpoint, if the log has its last entry. One that is ahead of the log is removed: after a loss of synced
+    /// entries, others could take their positions.
+    fn load_recent_table(&self) -> io::Result<Option<CommittedProducers>> {
+        let (disk, path) = (self.io.disk.as_ref(), self.dir.join(RECENT_FILE));
+        let bytes = read_if_there(disk, &path).ok().flatten();
+        let Some(table) = bytes.and_then(|bytes| self.decode_fallback_table(bytes)) else {
+            return Ok(None);
+        };
+        let is_in_log = |upto: LogPos| self.term_at(upto.index) == Some(upto.term);
+        if table.last_applied().is_some_and(is_in_log) {
+            return Ok(Some(table));
+        }
+        disk.remove_file(&path)?;
+        disk.sync_dir(&self.dir).map(|()| None)
+    }
+
     /// Restores the producer table when the journal opens. `noted`: the state log records idempotent producers. `named`:
-    /// recovery saw one in the active segment. Does nothing if neither is set.
+    /// recovery saw one in the active segment. The table stays empty if neither is set.
     pub(in crate::journal) fn restore_producers(
         &self,
         noted: bool,
         named: bool,
         spare: SpareTables<'_>,
     ) -> Result<(), OpenError> {
+        let recent = self.load_recent_table().map_err(|source| OpenError::Io {
+            path: self.dir.join(RECENT_FILE),
+            source,
+        })?;
         if !noted && !named {
             return Ok(());
         }
         let known = match noted {
             true => self.load_saved_table(spare)?,
             false => None,
+        };
+        let known = match noted && known.is_none() {
+            // Removing the saved table is the way to have it rebuilt.
+            true => None,
+            false => recent
+                .into_iter()
+                .chain(known)
+                .max_by_key(CommittedProducers::last_applied),
         };
         let from = {
             let mut inner = self.inner.lock();
@@ -421,6 +499,7 @@ impl Journal {
                     StoredEntry::Data { pos, batch } => {
                         inner.producers.record(pos.index, batch);
                         inner.producer_persistence.count_appended(batch.len());
+                        inner.count_for_checkpoint(pos.index, batch.len());
                     }
                     StoredEntry::Control { pos, kind } => {
                         inner.producers.record_control(pos.index, kind);

@@ -45,7 +45,7 @@
 //! | ae | a temporary file of an unfinished repair or sidecar write | removed: the file that it would replace still exists |
 //! | af | a repaired segment still has its damage mark, after a power loss | good; the next check removes the mark |
 //! | ag | the active segment has a damage mark | verified in full, whatever its index says; the marked range was synced, so it raises `S`; if all is valid, the mark is removed |
-//! | ah | the file `producers` is behind the log | good: the later entries are replayed |
+//! | ah | the file `producers` is behind the log | good: the later entries are replayed, or only those after `producers.recent` if that is newer and the log has its last entry |
 //! | ai | idempotent producers wrote, and the file `producers` is missing, unreadable, another Raft group's, or ends before the first entry | good: the table comes from a snapshot, or else from the whole retained log |
 //! | aj | the file `producers` is ahead of the log | good: the entries that it covers are committed, and are skipped when they arrive again |
 //! | ak | idempotent producers wrote, and the entries to replay are damaged | good, but their batches are refused until the journal is repaired and reopened |
@@ -241,6 +241,7 @@ impl Journal {
             metadata: shape,
             producers: ProducerTable::default(),
             producer_persistence: PersistState::default(),
+            checkpoints: Default::default(),
             tail_cache: TailCache::new(Arc::clone(&io.tail_cache_budget)),
             write_queue: WriteQueue::default(),
             vote: kept.vote,

@@ -138,6 +138,7 @@ impl Checker<'_> {
         let checked_when_used = [
             history::KAFKA_BYTES_FILE,
             producers::OUTDATED_FILE,
+            producers::RECENT_FILE,
             FENCE_FILE,
             GAPS_FILE,
         ];

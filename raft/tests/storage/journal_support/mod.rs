@@ -68,6 +68,7 @@ pub struct Storage {
 pub fn io_on(disk: Arc<dyn Disk>, offload: Arc<dyn Offload>) -> Io {
     let io = Io::new(disk, offload, Arc::new(TestClock::default()));
     io.index_record_times();
+    io.save_recent_producers();
     io
 }
 
@@ -154,10 +155,14 @@ pub fn batch_for(group: u64, tag: u64, count: u32, len: usize) -> AdmittedBatch 
 
 /// A batch of one message, with that sequence of producer 9.
 pub fn sent(first_sequence: u32, tag: u8) -> AdmittedBatch {
+    sent_with(first_sequence, &[tag; 40])
+}
+
+/// As [`sent`], with this payload.
+pub fn sent_with(first_sequence: u32, payload: &[u8]) -> AdmittedBatch {
     let mut builder = BatchBuilder::for_producer(BatchLimits::default());
-    let payload = [tag; 40];
     let message = Message {
-        payload: &payload,
+        payload,
         ..Message::default()
     };
     builder.push(message).expect("it fits");

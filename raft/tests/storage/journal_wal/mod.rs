@@ -316,20 +316,21 @@ fn a_start_reads_the_log_once() {
 
 #[test]
 fn a_replay_that_runs_out_of_descriptors_loses_nothing() {
-    let disk = SimDisk::new();
-    let mut node = Node::sharing(&disk, ROOMY);
-    node.produce(1, 3).unwrap();
-    disk.crash(0, Loss::DropAll);
-    let opens = AtomicU64::new(0);
-    disk.set_fault(Some(Box::new(move |call, path| {
-        // The period is long enough for a retry to succeed.
-        let is_open = call == Call::Open && has_extension(path, "seg");
-        let fails = is_open && opens.fetch_add(1, Ordering::Relaxed) % 5 == 4;
-        fails.then(|| io::Error::from_raw_os_error(libc::EMFILE))
-    })));
-    StateLog::open(crate::journal_support::sim_io(&disk), &data().join("state")).unwrap();
-    disk.set_fault(None);
-    node.assert_survives(&disk);
+    for failing in 0..3 * GROUPS {
+        let disk = SimDisk::new();
+        let mut node = Node::sharing(&disk, ROOMY);
+        node.produce(1, 3).unwrap();
+        disk.crash(0, Loss::DropAll);
+        let opens = AtomicU64::new(0);
+        disk.set_fault(Some(Box::new(move |call, path| {
+            let is_open = call == Call::Open && has_extension(path, "seg");
+            let fails = is_open && opens.fetch_add(1, Ordering::Relaxed) == failing;
+            fails.then(|| io::Error::from_raw_os_error(libc::EMFILE))
+        })));
+        StateLog::open(crate::journal_support::sim_io(&disk), &data().join("state")).unwrap();
+        disk.set_fault(None);
+        node.assert_survives(&disk);
+    }
 }
 
 #[test]

@@ -26,7 +26,7 @@ const ROOMY: u64 = 256 << 10;
 const TIGHT: u64 = 20 << 10;
 /// The first size of a growing file. It holds a write of each of [`MANY`] groups.
 const FIRST_FILE: u64 = 256 << 10;
-/// Enough for a log to grow, and for a replay in two passes.
+/// Enough for a log to grow.
 const MANY: u64 = 130;
 
 #[derive(Debug, Default)]
@@ -243,6 +243,92 @@ fn the_log_grows_only_with_many_groups_and_is_replayed_whole() {
         let mut node = Node::growing(&disk, groups);
         node.produce(1, rounds).unwrap();
         assert_eq!(wal_lengths(&disk), [size; 2]);
+        node.assert_survives(&disk);
+    }
+}
+
+/// A stopped node of logical version 8 with so many groups, whose files had `file_bytes` two starts ago.
+fn with_earlier_log(groups: u64, file_bytes: u64) -> SimDisk {
+    let disk = SimDisk::new();
+    let mut node = Node::open_groups(&disk, 0..groups).unwrap();
+    node.state
+        .share_syncs(2 * file_bytes, Arc::new(Counter::default()));
+    node.begin_term(1).unwrap();
+    node.produce_compressed(2).unwrap();
+    assert_eq!(wal_lengths(&disk), [file_bytes; 2]);
+    node.assert_survives(&disk);
+    assert_eq!(wal_lengths(&disk), [28; 2]);
+    disk.crash(0, Loss::DropAll);
+    disk
+}
+
+#[test]
+fn a_log_starts_at_the_size_that_it_had_if_the_node_still_needs_that() {
+    for (groups, had, size) in [(MANY, 5, 5), (80, 5, 3), (GROUPS, 5, 1)] {
+        let disk = with_earlier_log(groups, had * FIRST_FILE);
+        let mut node = Node::growing(&disk, groups);
+        node.produce(1, 2).unwrap();
+        assert_eq!(wal_lengths(&disk), [size * FIRST_FILE; 2], "{groups}");
+        node.assert_survives(&disk);
+    }
+}
+
+#[test]
+fn a_power_loss_while_the_log_returns_to_its_size_is_no_damage() {
+    for change in 0.. {
+        let disk = with_earlier_log(GROUPS, 2 * FIRST_FILE);
+        let mut node = Node::growing(&disk, GROUPS);
+        disk.power_off_at(disk.changes() + change / 3);
+        let finished = node.produce(1, 2);
+        let loss = [Loss::DropAll, Loss::Tear, Loss::KeepSome][change as usize % 3];
+        disk.crash(change, loss);
+        let found = Node::open(&disk).unwrap().acknowledged;
+        for (found, acknowledged) in found.iter().zip(&node.acknowledged) {
+            assert!(found.starts_with(acknowledged), "change {change}");
+        }
+        assert!(!has_suspects(&disk), "change {change}");
+        if finished.is_some() {
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_start_reads_the_log_once() {
+    // The search after the last frame takes three steps.
+    for (groups, file_bytes) in [(MANY, 8 * FIRST_FILE), (GROUPS, 12 << 20)] {
+        let disk = SimDisk::new();
+        let mut node = Node::open_groups(&disk, 0..groups).unwrap();
+        node.state
+            .share_syncs(2 * file_bytes, Arc::new(Counter::default()));
+        node.begin_term(1).unwrap();
+        node.produce(1, 30).unwrap();
+        disk.crash(0, Loss::DropAll);
+        let io = crate::journal_support::sim_io(&disk);
+        StateLog::open(io.clone(), &data().join("state")).unwrap();
+        // The reader of each file's frames looks ahead by less than this.
+        let most = 2 * (file_bytes + (320 << 10));
+        let read = io.watch.counts().read_bytes;
+        assert!(read < most, "{read} of {most}");
+        node.assert_survives(&disk);
+    }
+}
+
+#[test]
+fn a_replay_that_runs_out_of_descriptors_loses_nothing() {
+    for failing in 0..3 * GROUPS {
+        let disk = SimDisk::new();
+        let mut node = Node::sharing(&disk, ROOMY);
+        node.produce(1, 3).unwrap();
+        disk.crash(0, Loss::DropAll);
+        let opens = AtomicU64::new(0);
+        disk.set_fault(Some(Box::new(move |call, path| {
+            let is_open = call == Call::Open && has_extension(path, "seg");
+            let fails = is_open && opens.fetch_add(1, Ordering::Relaxed) == failing;
+            fails.then(|| io::Error::from_raw_os_error(libc::EMFILE))
+        })));
+        StateLog::open(crate::journal_support::sim_io(&disk), &data().join("state")).unwrap();
+        disk.set_fault(None);
         node.assert_survives(&disk);
     }
 }

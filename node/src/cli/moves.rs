@@ -72,7 +72,7 @@ enum MovesChange {
         #[command(flatten)]
         long: LongArgs,
     },
-    /// Limit what each node sends to new replicas, also for moves in progress
+    /// Limit what each node sends to new replicas on top of new writes, also for moves in progress
     Throttle {
         /// Bytes per second, such as 100MiB; 0 means no limit
         #[arg(value_parser = units::bytes)]

@@ -6,7 +6,8 @@
 //! moment overdraw by one read each; the debt is worked off before the next.
 //!
 //! The limit is lifted for a Raft group whose quorum needs a lagging replica ([`QuorumMonitor`]): its writes wait for that catch-up.
-//! Reads for the learners of a partition are charged to the move throttle instead.
+//! Reads for the learners of a partition are charged to the move throttle instead. Neither is charged for the writes that arrive
+//! meanwhile: see [`super::credit`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -8,13 +8,15 @@ use std::sync::Arc;
 use imprint_proto::ids::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::type_config::alias::WatchReceiverOf;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 
 use super::Groups;
 use super::catchup::{CatchUpLimit, QUORUM_CHECK_INTERVAL};
+use super::credit::LogCredit;
 use super::leadership::Metrics;
 use super::store::data_bytes;
 use super::types::{Entry, TypeConfig};
+use crate::journal::Journal;
 
 /// The limits by receiving node.
 #[derive(Debug, Default)]
@@ -42,6 +44,7 @@ impl Groups {
 /// Applies the limits to one partition's replication.
 pub(super) struct LearnerThrottle {
     pub(super) limits: Arc<LearnerLimits>,
+    pub(super) journal: Arc<Journal>,
     pub(super) metrics: WatchReceiverOf<TypeConfig, Metrics>,
 }
 
@@ -58,10 +61,26 @@ impl LearnerThrottle {
         replica: u64,
         node: NodeId,
         entries: &[Entry],
+        credit: &Mutex<LogCredit>,
     ) -> Result<(), Interrupted> {
         match self.limits.of(node) {
-            Some(limit) => Box::pin(self.wait(&limit, replica, node, entries)).await,
+            Some(limit) => Box::pin(self.wait(&limit, replica, node, entries, credit)).await,
             None => Ok(()),
+        }
+    }
+
+    /// Pays for `bytes` with the stream's credit, and the rest with `limit`. In parts, so that credit earned meanwhile counts.
+    async fn pay(&self, limit: &CatchUpLimit, mut bytes: u64, credit: &Mutex<LogCredit>) {
+        while bytes > 0 {
+            let appended = self.journal.appended_bytes();
+            let mut part = credit.lock().balance(appended).min(bytes);
+            credit.lock().spend(part);
+            if part < bytes {
+                let charged = limit.read_chunk_bytes(bytes - part);
+                limit.pay_ahead(charged).await;
+                part += charged;
+            }
+            bytes -= part;
         }
     }
 
@@ -71,6 +90,7 @@ impl LearnerThrottle {
         replica: u64,
         node: NodeId,
         entries: &[Entry],
+        credit: &Mutex<LogCredit>,
     ) -> Result<(), Interrupted> {
         let bytes: u64 = entries.iter().map(data_bytes).sum();
         let first = entries.first().map_or(0, |entry| entry.log_id.index);
@@ -109,7 +129,7 @@ impl LearnerThrottle {
         };
         tokio::select! {
             biased;
-            () = limit.pay_ahead(bytes) => Ok(()),
+            () = self.pay(limit, bytes, credit) => Ok(()),
             () = changed => Err(Interrupted),
         }
     }

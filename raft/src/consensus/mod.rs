@@ -18,6 +18,7 @@
 
 mod catchup;
 pub(crate) mod codec;
+mod credit;
 mod dispatch;
 mod freshness;
 mod group;

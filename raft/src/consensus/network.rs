@@ -29,6 +29,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendError, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -36,6 +37,7 @@ use super::codec::{
     self, SnapshotMessage, StreamResult, TransferMessage, VoteReply, VoteWire, decode_append_reply,
     encode_append, optional_log_id_to_wire,
 };
+use super::credit::LogCredit;
 use super::hints::Redirect;
 use super::leadership::{AssumedReplies, Confirmations};
 use super::learner_throttle::LearnerThrottle;
@@ -103,6 +105,7 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
             followers: Arc::clone(&self.followers),
             connection_class: Class::Bulk,
             redirect: Redirect::default(),
+            credit: Arc::default(),
         }
     }
 
@@ -126,6 +129,8 @@ pub(crate) struct ReplicaNetwork {
     /// The connection for appends: urgent for heartbeats, bulk otherwise.
     connection_class: Class,
     redirect: Redirect,
+    /// The current stream's credit with the [`LearnerThrottle`].
+    credit: Arc<Mutex<LogCredit>>,
 }
 
 impl ReplicaNetwork {
@@ -194,7 +199,7 @@ impl ReplicaNetwork {
         let admitted = match self.followers.learner_throttle.get() {
             Some(throttle) => {
                 throttle
-                    .admit(self.replica, self.node, &request.entries)
+                    .admit(self.replica, self.node, &request.entries, &self.credit)
                     .await
             }
             None => Ok(()),
@@ -293,6 +298,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaNetwork {
             let stream: BoxStream<'s, _> = Box::pin(futures_util::stream::iter([Ok(Ok(None))]));
             return Box::pin(async move { Ok(stream) });
         }
+        *self.credit.lock() = LogCredit::default();
         let network = self.clone();
         let feedback = FollowerFeedback::default();
         let pacing = Arc::clone(&self.followers.pacing);

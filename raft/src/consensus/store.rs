@@ -25,6 +25,7 @@ use openraft::{EntryPayload, OptionalSend, impls};
 use tokio::sync::watch;
 
 use super::catchup::{CatchUpLimit, QuorumMonitor};
+use super::credit::LogCredit;
 use super::leadership::LatestTerm;
 use super::types::{
     AppRecord, Entry, LogId, TypeConfig, Vote, from_journal, log_id, log_pos, to_journal,
@@ -68,6 +69,14 @@ pub(crate) struct LogStore {
     pub(super) latest_term: Arc<LatestTerm>,
     /// The index after the last read for replication. openraft has a clone for each follower.
     next_for_peer: Option<u64>,
+    credit: LogCredit,
+}
+
+/// What a disk read for replication is charged to.
+enum Payer<'a> {
+    Limit(&'a CatchUpLimit),
+    Credit,
+    Nobody,
 }
 
 impl LogStore {
@@ -86,6 +95,7 @@ impl LogStore {
             is_starting: Arc::default(),
             latest_term: Arc::default(),
             next_for_peer: None,
+            credit: LogCredit::default(),
         }
     }
 
@@ -168,38 +178,61 @@ impl LogStore {
         Ok(passed)
     }
 
-    /// Reads entries for replication. Reads near the log end are not throttled, since producers may be waiting. Older ones
-    /// obey the catch-up limit, and uncached reads for learners obey the move throttle.
+    /// Reads entries for replication. The tail cache is not throttled, since producers may be waiting.
     async fn read_for_peer(&mut self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
-        let max_disk_bytes = match self.next_for_peer == Some(from) {
-            true => APPEND_ENTRIES_MAX_BYTES,
-            false => PROBE_MAX_BYTES,
+        // Only consecutive reads from the disk keep their credit: what a follower misses while it is away is backlog.
+        let credit = std::mem::take(&mut self.credit);
+        let (credit, max_disk_bytes) = match self.next_for_peer == Some(from) {
+            true => (credit, APPEND_ENTRIES_MAX_BYTES),
+            false => (LogCredit::default(), PROBE_MAX_BYTES),
         };
         let entries = match self.journal.read_cached(from, to, APPEND_ENTRIES_MAX_BYTES) {
             Some(entries) => to_entries(entries)?,
-            None => Box::pin(self.read_from_disk_for_peer(from, to, max_disk_bytes)).await?,
+            None => {
+                let read = self.read_from_disk_for_peer(from, to, max_disk_bytes, credit);
+                let (entries, credit) = Box::pin(read).await?;
+                self.credit = credit;
+                entries
+            }
         };
         self.next_for_peer = entries.last().map(|last| last.log_id.index + 1);
         Ok(entries)
     }
 
+    /// Reads as soon as the limit or `credit` allows, and returns the remaining credit. The limit goes first: its unused time is
+    /// lost, while credit keeps.
     async fn read_from_disk_for_peer(
         &self,
         from: u64,
         to: u64,
         max_bytes: u64,
-    ) -> io::Result<Vec<Entry>> {
+        mut credit: LogCredit,
+    ) -> io::Result<(Vec<Entry>, LogCredit)> {
+        let (payer, max_bytes) = tokio::select! {
+            biased;
+            allowed = self.wait_for_limit(from, max_bytes) => allowed,
+            balance = credit.wait_for_balance(&self.journal) => (Payer::Credit, balance.min(max_bytes)),
+        };
+        let entries = self.read_or_placeholder(from, to, max_bytes).await?;
+        let bytes = entries.iter().map(data_bytes).sum();
+        match payer {
+            Payer::Limit(limit) => limit.charge(bytes),
+            Payer::Credit => credit.spend(bytes),
+            Payer::Nobody => credit = LogCredit::default(),
+        }
+        Ok((entries, credit))
+    }
+
+    /// Waits until entry `from` may be read from the disk, and returns how much of `max_bytes`. Reads for learners obey the move
+    /// throttle. Others obey the catch-up limit, unless they are near the log end or the quorum needs them.
+    async fn wait_for_limit(&self, from: u64, max_bytes: u64) -> (Payer<'_>, u64) {
         if let Some(quorum) = self.quorum_monitor.get()
             && let Some(throttle) = quorum.throttle_learners(from).await
         {
-            let entries = self
-                .read_or_placeholder(from, to, throttle.read_chunk_bytes(max_bytes))
-                .await?;
-            throttle.charge(entries.iter().map(data_bytes).sum());
-            return Ok(entries);
+            return (Payer::Limit(throttle), throttle.read_chunk_bytes(max_bytes));
         }
         if self.journal.is_near_end(from) {
-            return self.read_or_placeholder(from, to, max_bytes).await;
+            return (Payer::Nobody, max_bytes);
         }
         let is_unwanted = async {
             match self.quorum_monitor.get() {
@@ -209,14 +242,11 @@ impl LogStore {
         };
         tokio::select! {
             biased;
-            () = self.quorum_needs_lagging_replica() => return self.read_or_placeholder(from, to, max_bytes).await,
+            () = self.quorum_needs_lagging_replica() => return (Payer::Nobody, max_bytes),
             () = self.catch_up_limit.wait_until_allowed() => {}
             () = is_unwanted => {}
         }
-        let entries = self.read_or_placeholder(from, to, max_bytes).await?;
-        self.catch_up_limit
-            .charge(entries.iter().map(data_bytes).sum());
-        Ok(entries)
+        (Payer::Limit(&self.catch_up_limit), max_bytes)
     }
 
     /// Reads entries, but returns a `Damaged` placeholder for a batch that is damaged or in an unverified, possibly foreign

@@ -21,6 +21,8 @@ pub struct TailCache {
     bytes: u64,
     /// Total bytes ever pushed, including evicted entries.
     total_pushed_bytes: u64,
+    /// The same for batches alone, without [`ENTRY_OVERHEAD_BYTES`].
+    pushed_batch_bytes: u64,
     /// One sample every [`SAMPLE_INTERVAL_BYTES`]: an entry's index, and the value of `total_pushed_bytes` before it.
     position_samples: VecDeque<(u64, u64)>,
 }
@@ -51,6 +53,11 @@ fn charged_bytes(entry: &StoredEntry) -> u64 {
 }
 
 impl Journal {
+    /// The total length of the batches appended since the journal was opened. Never decreases.
+    pub(crate) fn appended_bytes(&self) -> u64 {
+        self.inner.lock().tail_cache.pushed_batch_bytes
+    }
+
     /// Evicts synced entries from the tail cache, down to `max_bytes`.
     pub(crate) fn evict_tail(&self, max_bytes: u64) {
         let mut inner = self.inner.lock();
@@ -73,6 +80,7 @@ impl TailCache {
             entries: VecDeque::new(),
             bytes: 0,
             total_pushed_bytes: 0,
+            pushed_batch_bytes: 0,
             position_samples: VecDeque::new(),
         }
     }
@@ -117,6 +125,7 @@ impl TailCache {
                 .push_back((entry.pos().index, self.total_pushed_bytes));
         }
         self.total_pushed_bytes += charged_bytes(&entry);
+        self.pushed_batch_bytes += charged_bytes(&entry) - ENTRY_OVERHEAD_BYTES;
         self.bytes += charged_bytes(&entry);
         self.budget.charge(charged_bytes(&entry));
         self.entries.push_back(TailEntry { offset, entry });

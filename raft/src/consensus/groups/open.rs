@@ -321,6 +321,7 @@ impl Groups {
         if id != 0 {
             followers.learner_throttle.get_or_init(|| LearnerThrottle {
                 limits: Arc::clone(&self.learner_limits),
+                journal: Arc::clone(&journal),
                 metrics: raft.metrics(),
             });
         }

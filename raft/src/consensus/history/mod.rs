@@ -54,6 +54,7 @@ pub use writer::FileWriter;
 
 pub(super) use directory::Directory;
 
+use super::credit::FileCredits;
 use super::repair::RepairStats;
 use crate::journal::history::{FileHash, Row};
 use crate::journal::{Journal, LogPos};
@@ -121,6 +122,7 @@ pub(super) struct ReplicaHistory {
     pub voters_lock: tokio::sync::Mutex<Option<LogPos>>,
     /// By replica id, the bytes of history that the replica had at the last check before a change of voters.
     pub copied_bytes: Mutex<BTreeMap<u64, u64>>,
+    file_credits: FileCredits,
     /// The files that would shrink little, by their first offsets.
     kept_plain: Mutex<BTreeMap<u64, FileHash>>,
     tier: tier::ReplicaTier,
@@ -145,6 +147,7 @@ impl ReplicaHistory {
             change_lock: Arc::default(),
             voters_lock: tokio::sync::Mutex::default(),
             copied_bytes: Mutex::default(),
+            file_credits: FileCredits::default(),
             kept_plain: Mutex::default(),
             tier: tier::ReplicaTier::default(),
             replica: Weak::new(),

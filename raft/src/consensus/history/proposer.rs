@@ -82,6 +82,13 @@ impl Proposer<'_> {
         members.filter_map(|(id, node, votes)| votes.then_some((id, node)))
     }
 
+    /// The ids of the voters and learners whose nodes are alive.
+    pub fn live_replicas(self) -> Vec<u64> {
+        let members = self.0.members().into_iter();
+        let live = members.filter(|(_, node, _)| self.0.peers.is_alive(*node));
+        live.map(|(id, ..)| id).collect()
+    }
+
     pub async fn confirmed_membership(self, term: u64) -> Option<Arc<StoredMembership>> {
         let deadline = Instant::now() + self.0.lease_duration() * 2;
         self.0.confirmed_membership(term, deadline).await

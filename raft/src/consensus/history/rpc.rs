@@ -1,7 +1,8 @@
 //! The two requests between replicas, both sides: the state of a replica's history, and a byte range of a file.
 //!
 //! Neither wakes a Raft group. The sender of a file applies the limits: a learner's copies count against the move throttle, and
-//! a voter's against the catch-up limit, unless a pending manifest change waits for them.
+//! a voter's against the catch-up limit, unless a pending manifest change waits for them. A replica's
+//! [credit](crate::consensus::credit) is spent first.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -285,11 +286,19 @@ pub(in crate::consensus) async fn serve_read_file(
     if len == 0 {
         return reply.error(status::NOT_READY, "the range is outside of the file");
     }
-    if !is(Purpose::Client) {
+    let credits = &history.state.file_credits;
+    if is(Purpose::Client) {
+        // No limit applies.
+    } else if let Some(covered) = credits.take(message.reader, len) {
+        len = covered;
+    } else {
         let learner = history.raft.learner_node(message.reader);
         let learner = learner.and_then(|node| groups.learner_limits.of(node));
         let limits = [learner.as_deref(), groups.copy_limit(history, &message)];
         let limits: Vec<&CatchUpLimit> = limits.into_iter().flatten().collect();
+        if !limits.is_empty() {
+            credits.open(message.reader);
+        }
         let max_wait =
             Duration::from_millis(u64::from(message.timeout_ms.min(BULK_TIMEOUT_MS) / 2));
         let allowed = tokio::time::timeout(max_wait, async {

@@ -199,12 +199,19 @@ impl History<'_> {
             _ => StepError::Void,
         })?;
         let bytes: u64 = step.outputs.iter().map(|row| row.segment.bytes).sum();
+        let index_bytes: u64 = step.outputs.iter().map(|row| row.index.bytes).sum();
+        let new_bytes = match step.is_adoption() {
+            true => 0,
+            false => bytes + index_bytes,
+        };
         let outputs = step.outputs.iter().map(|row| row.segment.hash);
         let files = outputs.zip(expansion).collect();
         let id = self.raft.prepare_with(step, Expansions { files }).await?;
         if id.term != term {
             return Err(StepError::NotLeader);
         }
+        let live = self.raft.live_replicas();
+        self.state.file_credits.earn(new_bytes, &live);
         self.start_copier();
         let prepared = Prepared {
             history: *self,
@@ -304,6 +311,9 @@ impl History<'_> {
                 true => Ok(state),
                 false => Err(format!("it has replica {}, not {replica}", state.replica)),
             });
+            if state.as_ref().is_ok_and(|state| state.missing_bytes == 0) {
+                self.state.file_credits.close(replica);
+            }
             (replica, (node, state))
         };
         let asks: Vec<_> = members.map(ask).collect();

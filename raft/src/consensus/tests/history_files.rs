@@ -61,6 +61,12 @@ pub(super) async fn with_history(config: GroupsConfig) -> (TestCluster, Replicas
 /// Three voters, and a fourth replica that is not a member yet.
 pub(super) async fn with_spare_replica() -> (TestCluster, Replicas) {
     let cluster = TestCluster::start_on_files(4, GroupsConfig::default()).await;
+    let replicas = open_with_spare_replica(&cluster).await;
+    (cluster, replicas)
+}
+
+/// As [`with_spare_replica`], on a cluster of four nodes.
+pub(super) async fn open_with_spare_replica(cluster: &TestCluster) -> Replicas {
     let mut replicas = Replicas::new();
     for id in 1..=4 {
         let mut spec = cluster.spec(GROUP, id);
@@ -73,7 +79,7 @@ pub(super) async fn with_spare_replica() -> (TestCluster, Replicas) {
     }
     replicas[&1].wait_leader(deadline()).await.expect("elected");
     elected(&replicas).await;
-    (cluster, replicas)
+    replicas
 }
 
 /// The goal that exactly `replicas` vote.

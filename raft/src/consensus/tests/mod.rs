@@ -10,6 +10,7 @@ macro_rules! eventually {
 }
 
 mod aged;
+mod catch_up;
 mod cluster;
 mod compressed_history;
 mod compression;

@@ -90,7 +90,7 @@ keys! {
     STORAGE_SCRUB_BYTES_PER_SECOND: u64 = "storage.scrub_bytes_per_second", size(0, 10 * GIB), "16MiB",
         "Read rate limit of the background scrub, which checks sealed segments for corruption, and after a start the active ones; 0 disables both.";
     STORAGE_CATCH_UP_BYTES_PER_SECOND: u64 = "storage.catch_up_bytes_per_second", size(0, 100 * GIB), "64MiB",
-        "Disk read rate limit for followers that lag by more than 16 times the tail cache, which protects other traffic; 0 sets no limit. It is lifted while the quorum needs that follower. Repairs share it.";
+        "Disk read rate limit for the backlog of followers that lag by more than 16 times the tail cache, which protects other traffic; 0 sets no limit. New writes are sent on top of it. It is lifted while the quorum needs that follower. Repairs share it.";
     STORAGE_VERIFY_BYTES_PER_SECOND: u64 = "storage.verify_bytes_per_second", size(0, 100 * GIB), "64MiB",
         "Rate limit of what this node reads for `imprint verify` and `imprint mirror verify`; 0 sets no limit.";
     STORAGE_SCRUB_INTERVAL: Duration = "storage.scrub_interval", duration(SECOND, 90 * 24 * 3600 * SECOND), "7d",

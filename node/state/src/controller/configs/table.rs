@@ -33,7 +33,7 @@ const THROTTLED: &str =
     "No effect in Imprint: the throttled rate applies to every replica that is being moved.";
 const THREADS: &str = "No effect in Imprint: see the node setting worker_threads.";
 const KERBEROS: &str = "No effect in Imprint: it does not use Kerberos.";
-const RATE: &str = "Bytes per second for moving replicas. The leader rate replaces the move throttle of this broker, and the follower rate limits what each leader sends to it.";
+const RATE: &str = "Bytes per second for moving replicas, on top of new writes. The leader rate replaces the move throttle of this broker, and the follower rate limits what each leader sends to it.";
 
 pub const MAX_RECORD_BYTES: Definition = config(
     "max.decompressed.message.bytes",

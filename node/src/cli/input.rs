@@ -19,7 +19,7 @@ pub enum Line<'a> {
     Tombstone {
         key: Option<&'a [u8]>,
     },
-    Json(JsonMessage),
+    Json(JsonMessage<'a>),
 }
 
 #[derive(Clone, Copy, PartialEq)]

@@ -6,61 +6,25 @@
 //! Input may also be in kcat's form. What a frame cannot express, a null payload or a null or empty header, is stored as it would
 //! be for a Kafka producer.
 
+mod render;
 mod source;
 mod timestamp;
 
-use super::time::format_micros;
+pub use render::Renderer;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use imprint_client::{HeaderValue, KEY_HEADER, Record, UserHeader};
+use imprint_client::{HeaderValue, KEY_HEADER, UserHeader};
 use imprint_node_base::support::scalars::{scalar_bytes, scalar_text};
-use imprint_proto::batch::{HeaderKind, UserHeaderView};
+use imprint_proto::batch::HeaderKind;
 use imprint_proto::kafka::{EXTRA_HEADER, ExtraBuilder};
 use serde::de::IgnoredAny;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
+use source::{Fields, Item};
+use std::borrow::Cow;
 
-/// A stored message as a JSON object.
-pub fn record_value(topic: &str, partition: u32, record: &Record<'_>) -> Value {
-    let mut value = json!({
-        "topic": topic,
-        "partition": partition,
-        "offset": record.offset,
-        "timestamp_us": record.timestamp_us,
-        "time": format_micros(record.timestamp_us),
-        "origin_timestamp_us": record.origin_timestamp_us,
-        "id": format!("{:032x}", record.id()),
-    });
-    let Value::Object(fields) = &mut value else {
-        return value;
-    };
-    if let Some(key) = record.key() {
-        put_bytes(fields, "key", key);
-    }
-    let headers: Vec<Value> = record.typed_headers().map(header_value).collect();
-    if !headers.is_empty() {
-        fields.insert("headers".to_owned(), Value::Array(headers));
-    }
-    put_bytes(fields, "payload", record.payload());
-    if record.is_tombstone() {
-        fields.insert("tombstone".to_owned(), true.into());
-    }
-    value
-}
-
-fn header_value(header: UserHeaderView<'_>) -> Value {
-    let kind = |kind: HeaderKind| kind.name().map_or(Value::from(kind.0), Value::from);
-    let mut fields = Map::new();
-    put_bytes(&mut fields, "key", header.key);
-    put_bytes(&mut fields, "value", header.value);
-    if header.key_kind != HeaderKind::STRING {
-        fields.insert("key_kind".to_owned(), kind(header.key_kind));
-    }
-    fields.insert("value_kind".to_owned(), kind(header.value_kind));
-    if let Some(text) = scalar_text(header.value_kind, header.value) {
-        fields.insert("value_text".to_owned(), text.into());
-    }
-    Value::Object(fields)
-}
+/// Borrowed from the line, unless it had to be decoded.
+type Content<'a> = Cow<'a, [u8]>;
 
 /// Whether a line's time becomes the message's producer time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,18 +34,18 @@ pub enum Timestamps {
 }
 
 #[derive(Debug)]
-pub struct JsonMessage {
-    pub key: Option<Vec<u8>>,
-    pub payload: Vec<u8>,
+pub struct JsonMessage<'a> {
+    pub key: Option<Content<'a>>,
+    pub payload: Content<'a>,
     pub origin_timestamp_us: Option<u64>,
     /// A field with a time that was ignored, unless it only says when `consume` found the message stored.
     pub ignored_time: Option<&'static str>,
-    headers: Vec<Header>,
+    headers: Vec<Header<'a>>,
 }
 
-impl JsonMessage {
+impl<'a> JsonMessage<'a> {
     /// Reads key, headers, payload and time. Other fields describe where the message was stored, and are ignored.
-    pub fn parse(line: &[u8], timestamps: Timestamps) -> Result<JsonMessage, String> {
+    pub fn parse(line: &'a [u8], timestamps: Timestamps) -> Result<Self, String> {
         if line.trim_ascii_start().starts_with(b"[") {
             return Err(
                 "expected an object, not an array; `jq -c '.[]'` writes one per line".to_owned(),
@@ -94,25 +58,20 @@ impl JsonMessage {
         };
         let text = std::str::from_utf8(line).map_err(|error| invalid(error.valid_up_to() + 1))?;
         serde_json::from_str::<IgnoredAny>(text).map_err(|error| invalid(error.column()))?;
-        let fields = source::shallow(line)?;
+        let fields = Fields::of(Item(text))?;
         // rpk and Kafka's tools call it the value.
-        let is_given = |name| {
-            fields
-                .get(name)
-                .or(fields.get(format!("{name}_base64")))
-                .is_some()
-        };
-        let name = if is_given("payload") {
+        let is_given = |suffix| fields.given("payload", suffix).is_some();
+        let name = if is_given("") || is_given("_base64") {
             "payload"
         } else {
             "value"
         };
         let mut extra = ExtraBuilder::default();
-        let payload = match get_content(&fields, line, name)? {
+        let payload = match get_content(&fields, name)? {
             Some(payload) => payload,
-            None if fields.get(name).is_some() => {
+            None if fields.given(name, "").is_some() => {
                 extra.null_value();
-                Vec::new()
+                Content::default()
             }
             None => {
                 return Err(
@@ -121,8 +80,8 @@ impl JsonMessage {
                 );
             }
         };
-        let (key_header, headers) = arrange(get_headers(&fields, line)?, extra);
-        let key = get_content(&fields, line, "key")?.or(key_header);
+        let (key_header, headers) = arrange(get_headers(&fields)?, extra);
+        let key = get_content(&fields, "key")?.or(key_header);
         let time = timestamp::find(&fields);
         let (origin_timestamp_us, ignored_time) = match (time, timestamps) {
             (Some(time), Timestamps::Keep) => (time.micros()?, None),
@@ -141,6 +100,16 @@ impl JsonMessage {
         })
     }
 
+    pub fn into_owned(self) -> JsonMessage<'static> {
+        JsonMessage {
+            key: self.key.map(owned),
+            payload: owned(self.payload),
+            origin_timestamp_us: self.origin_timestamp_us,
+            ignored_time: self.ignored_time,
+            headers: self.headers.into_iter().map(Header::into_owned).collect(),
+        }
+    }
+
     /// The headers other than the key.
     pub fn headers(&self) -> impl Iterator<Item = UserHeader<'_>> {
         self.headers.iter().map(|header| UserHeader {
@@ -153,21 +122,20 @@ impl JsonMessage {
     }
 }
 
-fn get_headers(fields: &Value, line: &[u8]) -> Result<Vec<Header>, String> {
-    match &fields["headers"] {
-        Value::Null => return Ok(Vec::new()),
-        Value::Array(_) | Value::Object(_) => {}
-        _ => return Err(HEADER_FORMS.to_owned()),
+fn get_headers<'a>(fields: &Fields<'a>) -> Result<Vec<Header<'a>>, String> {
+    let Some(headers) = fields.get("headers", "") else {
+        return Ok(Vec::new());
+    };
+    if !headers.0.starts_with(['[', '{']) {
+        return Err(HEADER_FORMS.to_owned());
     }
-    let headers = source::field(line, "headers").unwrap_or_default();
-    if source::items(headers).nth(2 * MAX_HEADERS).is_some() {
+    let items = Vec::from_iter(headers.items().take(2 * MAX_HEADERS + 1));
+    if items.len() > 2 * MAX_HEADERS {
         return Err(format!("more than {MAX_HEADERS} headers"));
     }
-    match source::items(headers).all(|item| item.starts_with(b"{")) {
-        true => source::items(headers)
-            .map(|item| Header::parse(&source::shallow(item)?))
-            .collect(),
-        false => source::pairs(headers).map(Header::from_pair).collect(),
+    match items.iter().all(|item| item.0.starts_with('{')) {
+        true => items.into_iter().map(Header::parse).collect(),
+        false => items.chunks(2).map(Header::from_pair).collect(),
     }
 }
 
@@ -177,11 +145,14 @@ const MAX_HEADERS: usize = 100_000;
 const HEADER_FORMS: &str = "\"headers\" must be an object, an array of alternating names and values, or an array of objects with \"key\" and \"value\"";
 
 /// Returns the key header's value, and the headers to send.
-fn arrange(mut headers: Vec<Header>, mut extra: ExtraBuilder) -> (Option<Vec<u8>>, Vec<Header>) {
+fn arrange(
+    mut headers: Vec<Header<'_>>,
+    mut extra: ExtraBuilder,
+) -> (Option<Content<'_>>, Vec<Header<'_>>) {
     // `consume` lists the key among the headers too, and the producer adds that header itself.
     let key = headers
         .iter()
-        .position(|header| header.key == KEY_HEADER.as_bytes());
+        .position(|header| *header.key == *KEY_HEADER.as_bytes());
     let key = key.and_then(|at| headers.remove(at).value);
     let visible = headers.iter().filter(|header| !header.is_extra());
     for (position, header) in visible
@@ -195,48 +166,60 @@ fn arrange(mut headers: Vec<Header>, mut extra: ExtraBuilder) -> (Option<Vec<u8>
         headers.retain(|header| !header.is_extra());
         headers.push(Header {
             key_kind: HeaderKind::STRING,
-            key: EXTRA_HEADER.into(),
+            key: Cow::Borrowed(EXTRA_HEADER.as_bytes()),
             value_kind: HeaderKind::RAW,
-            value: Some(extra),
+            value: Some(Cow::Owned(extra)),
         });
     }
     (key, headers)
 }
 
 #[derive(Debug)]
-struct Header {
+struct Header<'a> {
     key_kind: HeaderKind,
-    key: Vec<u8>,
+    key: Content<'a>,
     value_kind: HeaderKind,
-    value: Option<Vec<u8>>,
+    value: Option<Content<'a>>,
 }
 
-impl Header {
+impl<'a> Header<'a> {
     fn is_extra(&self) -> bool {
-        self.key == EXTRA_HEADER.as_bytes()
+        *self.key == *EXTRA_HEADER.as_bytes()
     }
 
     fn fits_frame(&self) -> bool {
         !self.key.is_empty() && self.value.as_ref().is_some_and(|value| !value.is_empty())
     }
 
-    /// From the JSON text of a name and a value.
-    fn from_pair((name, value): (&[u8], Option<&[u8]>)) -> Result<Header, String> {
-        let value = value.ok_or(HEADER_FORMS)?;
-        let name: String = serde_json::from_slice(name).map_err(|_| HEADER_FORMS)?;
-        let text = serde_json::from_slice::<Option<String>>(value);
+    fn into_owned(self) -> Header<'static> {
+        Header {
+            key_kind: self.key_kind,
+            key: owned(self.key),
+            value_kind: self.value_kind,
+            value: self.value.map(owned),
+        }
+    }
+
+    fn from_pair(pair: &[Item<'a>]) -> Result<Self, String> {
+        let &[name, value] = pair else {
+            return Err(HEADER_FORMS.to_owned());
+        };
+        let content = || bytes_of(value.text().unwrap_or(Cow::Borrowed(value.0)));
         Ok(Header {
             key_kind: HeaderKind::STRING,
-            key: name.into(),
+            key: bytes_of(name.text().ok_or(HEADER_FORMS)?),
             value_kind: HeaderKind::STRING,
-            value: text.map_or_else(|_| Some(value.to_vec()), |text| text.map(Vec::from)),
+            value: (!value.is_null()).then(content),
         })
     }
 
-    fn parse(fields: &Value) -> Result<Header, String> {
+    fn parse(object: Item<'a>) -> Result<Self, String> {
+        let fields = &Fields::of(object)?;
         let key = get_bytes(fields, "key")?.ok_or("a header has no \"key\"")?;
         let kind = get_kind(fields, "value")?;
-        let value = match (get_bytes(fields, "value")?, get_text(fields, "value_text")?) {
+        let bytes = get_bytes(fields, "value")?;
+        let text = get_text(fields, "value", "_text")?;
+        let value = match (bytes, text.as_deref()) {
             (Some(bytes), text) if scalar_text(kind, &bytes).as_deref() == text => Some(bytes),
             // Hand-written or edited: "1234" must not be taken for the four bytes of a uint32.
             (Some(_), _) => {
@@ -246,9 +229,10 @@ impl Header {
             }
             (None, Some(text)) => Some(
                 scalar_bytes(kind, text)
+                    .map(Cow::Owned)
                     .ok_or_else(|| format!("\"value_text\" {text:.64} does not fit kind {kind}"))?,
             ),
-            (None, None) if fields.get("value").is_some() => None,
+            (None, None) if fields.given("value", "").is_some() => None,
             (None, None) => return Err("a header has no \"value\"".to_owned()),
         };
         Ok(Header {
@@ -261,13 +245,15 @@ impl Header {
 }
 
 /// `NAME_kind`, by name or number. The default is string, or raw for a value in base64.
-fn get_kind(fields: &Value, name: &str) -> Result<HeaderKind, String> {
+fn get_kind(fields: &Fields<'_>, name: &str) -> Result<HeaderKind, String> {
     let kinds = || (1..=u8::MAX).map(HeaderKind);
-    let kind = match &fields[format!("{name}_kind")] {
-        Value::Null if name == "value" && fields[name].is_null() => Some(HeaderKind::RAW),
-        Value::Null => Some(HeaderKind::STRING),
-        Value::String(given) => kinds().find(|kind| kind.name() == Some(given.as_str())),
-        given => kinds().find(|kind| *given == kind.0),
+    let kind = match fields.get(name, "_kind") {
+        None if name == "value" && fields.get(name, "").is_none() => Some(HeaderKind::RAW),
+        None => Some(HeaderKind::STRING),
+        Some(given) => match given.text() {
+            Some(given) => kinds().find(|kind| kind.name() == Some(&*given)),
+            None => kinds().find(|kind| given.0.parse::<u8>() == Ok(kind.0)),
+        },
     };
     kind.ok_or_else(|| {
         let names: Vec<_> = kinds().filter_map(HeaderKind::name).collect();
@@ -275,37 +261,56 @@ fn get_kind(fields: &Value, name: &str) -> Result<HeaderKind, String> {
     })
 }
 
-fn get_text<'a>(fields: &'a Value, name: &str) -> Result<Option<&'a str>, String> {
-    match &fields[name] {
-        Value::Null => Ok(None),
-        Value::String(text) => Ok(Some(text)),
-        _ => Err(format!("{name:?} must be a string")),
-    }
+fn get_text<'a>(
+    fields: &Fields<'a>,
+    name: &str,
+    suffix: &str,
+) -> Result<Option<Cow<'a, str>>, String> {
+    let invalid = || format!("\"{name}{suffix}\" must be a string");
+    let value = fields.get(name, suffix);
+    value
+        .map(|value| value.text().ok_or_else(invalid))
+        .transpose()
 }
 
-fn get_bytes(fields: &Value, name: &str) -> Result<Option<Vec<u8>>, String> {
-    let encoded = format!("{name}_base64");
-    match (get_text(fields, name)?, get_text(fields, &encoded)?) {
-        (text, None) => Ok(text.map(Vec::from)),
-        (None, Some(text)) => STANDARD
-            .decode(text)
-            .map(Some)
-            .map_err(|error| format!("{encoded:?}: {error}")),
-        (Some(_), Some(_)) => Err(format!("both {name:?} and {encoded:?} are given")),
+fn get_bytes<'a>(fields: &Fields<'a>, name: &str) -> Result<Option<Content<'a>>, String> {
+    let text = get_text(fields, name, "")?;
+    match (text, get_text(fields, name, "_base64")?) {
+        (text, None) => Ok(text.map(bytes_of)),
+        (None, Some(encoded)) => match STANDARD.decode(encoded.as_bytes()) {
+            Ok(bytes) => Ok(Some(Cow::Owned(bytes))),
+            Err(error) => Err(format!("\"{name}_base64\": {error}")),
+        },
+        (Some(_), Some(_)) => Err(both_given(name)),
     }
 }
 
 /// As [`get_bytes`], but any other value than a string or null stands for its own text. So does every value that `consume` has decoded.
-fn get_content(fields: &Value, line: &[u8], name: &str) -> Result<Option<Vec<u8>>, String> {
-    match &fields[name] {
-        Value::Null | Value::String(_) if fields[format!("{name}_schema_id")].is_null() => {
-            get_bytes(fields, name)
-        }
-        _ if fields[format!("{name}_base64")].is_null() => {
-            Ok(source::field(line, name).map(Vec::from))
-        }
-        _ => Err(format!("both {name:?} and \"{name}_base64\" are given")),
+fn get_content<'a>(fields: &Fields<'a>, name: &str) -> Result<Option<Content<'a>>, String> {
+    let value = fields.given(name, "");
+    let is_text = value.is_none_or(|value| value.is_null() || value.is_string());
+    if is_text && fields.get(name, "_schema_id").is_none() {
+        return get_bytes(fields, name);
     }
+    match fields.get(name, "_base64") {
+        None => Ok(value.map(|value| Cow::Borrowed(value.0.as_bytes()))),
+        Some(_) => Err(both_given(name)),
+    }
+}
+
+fn both_given(name: &str) -> String {
+    format!("both {name:?} and \"{name}_base64\" are given")
+}
+
+fn bytes_of(text: Cow<'_, str>) -> Content<'_> {
+    match text {
+        Cow::Borrowed(text) => Cow::Borrowed(text.as_bytes()),
+        Cow::Owned(text) => Cow::Owned(text.into_bytes()),
+    }
+}
+
+fn owned(content: Content<'_>) -> Content<'static> {
+    Cow::Owned(content.into_owned())
 }
 
 /// Inserts UTF-8 as text under `name`, and other bytes under `name_base64`.
@@ -319,6 +324,8 @@ pub fn put_bytes(fields: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use imprint_proto::batch::UserHeaderView;
+    use serde_json::json;
 
     #[test]
     fn bytes_that_are_no_text_are_encoded() {
@@ -340,10 +347,42 @@ mod tests {
                     value_kind: kind,
                     value: &bytes,
                 };
-                let read = Header::parse(&header_value(view)).unwrap();
+                let mut text = Vec::new();
+                render::write_header(&mut text, view).unwrap();
+                let text = String::from_utf8(text).unwrap();
+                let value: Value = serde_json::from_str(&text).unwrap();
+                assert_eq!(text, value.to_string(), "the order of the fields");
+                let read = Header::parse(Item(&text)).unwrap();
                 assert_eq!((read.key_kind, read.value_kind), (kind, kind));
-                assert_eq!((&read.key, read.value.as_ref()), (&bytes, Some(&bytes)));
+                assert_eq!(&*read.key, &bytes[..]);
+                assert_eq!(read.value.as_deref(), Some(&bytes[..]));
             }
+        }
+    }
+
+    #[test]
+    fn a_payload_is_copied_only_if_it_must_be_decoded() {
+        for (line, expected, is_borrowed) in [
+            (r#"{"payload":"a"}"#, "a", true),
+            (r#" { "value" : {"b": 1.0} } "#, r#"{"b": 1.0}"#, true),
+            (r#"{"payload":"a","p\u0061yload":""}"#, "", true),
+            (r#"{"payload":"a","payload_schema_id":1}"#, r#""a""#, true),
+            (r#"{"payload":"\"\u00e9"}"#, "\"é", false),
+            (r#"{"payload":null,"payload_base64":"YQ=="}"#, "a", false),
+        ] {
+            let message = JsonMessage::parse(line.as_bytes(), Timestamps::Keep).unwrap();
+            assert_eq!(&*message.payload, expected.as_bytes(), "{line}");
+            let found = matches!(message.payload, Cow::Borrowed(_));
+            assert_eq!(found, is_borrowed, "{line}");
+        }
+    }
+
+    #[test]
+    fn an_unused_field_must_be_valid_too() {
+        for field in [r#""a":1e999"#, r#""a":"\ud800""#, r#""\ud800":1"#] {
+            let line = format!(r#"{{"payload":"",{field}}}"#);
+            let error = JsonMessage::parse(line.as_bytes(), Timestamps::Keep).unwrap_err();
+            assert!(error.starts_with("invalid JSON in a field"), "{error}");
         }
     }
 

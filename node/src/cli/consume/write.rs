@@ -4,15 +4,14 @@ use super::decode::Decoder;
 use crate::cli::{
     args::{ConsumeArgs, Format},
     exit::CliError,
-    json::record_value,
+    json::Renderer,
     output::write_data,
     schema::Registry,
     template::Template,
 };
 use imprint_client::{Client, Record};
 use imprint_node_state::schema_codecs::Parts;
-use serde_json::Value;
-use std::io::{self, Write};
+use std::io::Write;
 use tokio::sync::Mutex;
 
 /// How a message is written.
@@ -25,7 +24,7 @@ enum Form {
     /// Payload and delimiter.
     Plain(Vec<u8>),
     Template(Template),
-    Json,
+    Json(parking_lot::Mutex<Renderer>),
 }
 
 impl Style {
@@ -38,7 +37,7 @@ impl Style {
             (Some(text), _) => Template::parse(text)
                 .map(Form::Template)
                 .map_err(CliError::Usage),
-            (None, Format::Json) => Ok(Form::Json),
+            (None, Format::Json) => Ok(Form::Json(parking_lot::Mutex::default())),
             (None, _) => Ok(Form::Plain(args.delimiter.0.clone())),
         };
         let decodes = args.decode || args.registry.registry_url.is_some();
@@ -83,36 +82,11 @@ impl Style {
                 write_data(out, payload).and_then(|()| out.write_all(delimiter))?
             }
             Form::Template(template) => template.write(out, place, record, (key, payload))?,
-            Form::Json => {
-                let mut value = record_value(place.0, place.1, record);
-                for (name, number) in more {
-                    value[*name] = (*number).into();
-                }
-                write_json(out, value, &parts)?;
+            Form::Json(renderer) => {
+                write_data(out, renderer.lock().render(place, record, more, &parts)?)?;
+                out.write_all(b"\n")?;
             }
         }
         Ok(())
     }
-}
-
-/// Decoded parts are copied in as text, which keeps the order of their fields and their large numbers.
-fn write_json(out: &mut impl Write, mut value: Value, parts: &Parts) -> io::Result<()> {
-    let mut decoded = String::new();
-    for (name, part) in ["key", "payload"].into_iter().zip(parts) {
-        match (part, &mut value) {
-            (Some(Ok(part)), Value::Object(fields)) => {
-                fields.retain(|field, _| field.strip_suffix("_base64").unwrap_or(field) != name);
-                decoded += &format!(
-                    r#","{name}_schema_id":{},"{name}":{}"#,
-                    part.codec.id, part.json
-                );
-            }
-            (Some(Err(why)), value) => value[format!("{name}_error")] = why.as_str().into(),
-            _ => {}
-        }
-    }
-    let mut line = serde_json::to_vec(&value)?;
-    line.splice(line.len() - 1..line.len() - 1, decoded.bytes());
-    write_data(out, &line)?;
-    out.write_all(b"\n")
 }

@@ -1,5 +1,6 @@
 //! The producer time in a line of JSON input.
 
+use super::source::{Fields, Item};
 use crate::cli::time::{TimeSpec, now_micros};
 use serde_json::Value;
 use std::ops::Range;
@@ -23,17 +24,18 @@ pub(super) struct Field<'a> {
     unit_us: u64,
     /// Whether neither the name nor kcat's `tstype` vouches for the unit.
     is_ambiguous: bool,
-    value: &'a Value,
+    value: Item<'a>,
 }
 
 /// The first of the fields that is set.
-pub(super) fn find(fields: &Value) -> Option<Field<'_>> {
+pub(super) fn find<'a>(fields: &Fields<'a>) -> Option<Field<'a>> {
     FIELDS.into_iter().find_map(|(name, unit_us)| {
-        let value = fields.get(name).filter(|value| !value.is_null())?;
+        let value = fields.get(name, "")?;
         Some(Field {
             name,
             unit_us,
-            is_ambiguous: matches!(name, "ts" | "timestamp") && fields.get("tstype").is_none(),
+            is_ambiguous: matches!(name, "ts" | "timestamp")
+                && fields.given("tstype", "").is_none(),
             value,
         })
     })
@@ -42,14 +44,13 @@ pub(super) fn find(fields: &Value) -> Option<Field<'_>> {
 impl Field<'_> {
     /// Microseconds since the Unix epoch; `None` for -1, which is Kafka's "no timestamp".
     pub fn micros(self) -> Result<Option<u64>, String> {
-        let invalid = |problem: &str| {
-            format!(
-                "{:?} is {:.64}: {problem}",
-                self.name,
-                self.value.to_string()
-            )
-        };
-        let number = match self.value {
+        let value = self
+            .value
+            .shallow_value()
+            .map_err(|error| error.to_string())?;
+        let invalid =
+            |problem: &str| format!("{:?} is {:.64}: {problem}", self.name, value.to_string());
+        let number = match &value {
             Value::String(text) => match text.parse::<u64>() {
                 Ok(number) => Some(number),
                 Err(_) => {

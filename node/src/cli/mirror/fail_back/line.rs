@@ -17,7 +17,7 @@ pub struct Line {
     pub offset: u64,
     pub timestamp_us: u64,
     pub bytes: usize,
-    pub message: JsonMessage,
+    pub message: JsonMessage<'static>,
 }
 
 impl Line {
@@ -32,7 +32,7 @@ impl Line {
             offset: place.offset,
             timestamp_us: place.timestamp_us,
             bytes: text.len(),
-            message: JsonMessage::parse(text, Timestamps::Keep)?,
+            message: JsonMessage::parse(text, Timestamps::Keep)?.into_owned(),
         })
     }
 }

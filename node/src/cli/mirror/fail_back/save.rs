@@ -11,7 +11,7 @@ use crate::cli::{
     context::Context,
     dial,
     exit::{CliError, ExitStatus},
-    json::record_value,
+    json::Renderer,
     mirror::{
         Selection, lines,
         switch::{self, PromoteArgs},
@@ -23,11 +23,12 @@ use clap::Args;
 use imprint_client::{Security, v1};
 use imprint_node_base::support::suggest::suggest;
 use imprint_node_base::{config::keys, support::private_file};
+use imprint_node_state::schema_codecs::Parts;
 use serde_json::json;
 use std::{
     collections::BTreeMap,
     fs::File,
-    io::{self, BufWriter, Write},
+    io::{BufWriter, Write},
     ops::Range,
     os::unix::fs::OpenOptionsExt,
     path::PathBuf,
@@ -600,10 +601,11 @@ async fn extend(
         .truncate(true)
         .mode(private_file::SECRET);
     let mut file = BufWriter::new(options.open(&path).map_err(failed)?);
+    let mut renderer = Renderer::default();
     let trimmed = log.read(offsets.clone(), |record| {
         records += 1;
-        let value = record_value(log.topic, log.partition, record);
-        let written = serde_json::to_writer(&mut file, &value).map_err(io::Error::from);
+        let line = renderer.render((log.topic, log.partition), record, &[], &Parts::default());
+        let written = line.and_then(|line| file.write_all(line));
         written.and_then(|()| file.write_all(b"\n")).map_err(failed)
     });
     let trimmed = trimmed.await?;

@@ -12,7 +12,7 @@ use super::{
     forwarded::{Decode, Row, Signature},
     mirrors::{MirrorReport, SealedEnd},
     operations::{LeaderTransfer, activity::NodeActivity, survey::NodeReport, tracker::SyncReport},
-    queues::calls::{CoordinatorReply, QueueCall},
+    queues::calls::{CoordinatorReply, InviteMembers, QueueCall},
     readers::{ReadersQuery, ReadersReply},
     transactions::{AbortProducer, AbortProducerReply, calls::TransactionCall},
     verifier::{Verified, VerifyTransaction},

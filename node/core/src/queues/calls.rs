@@ -76,6 +76,18 @@ envelope! {
     }
 }
 
+envelope! {
+    /// Names the members of a group that a node has messages for, so that other nodes do not keep them waiting.
+    #[derive(Debug, Clone, PartialEq)]
+    pub struct InviteMembers: version 0, compat 0 {
+        group: String,
+        /// The sender.
+        node: u64,
+        /// By holder. `false` withdraws the invitation.
+        members: BTreeMap<u64, bool>,
+    }
+}
+
 /// Every envelope of queues, for the corpus.
 #[inline]
 pub fn envelopes() -> Vec<Kind> {
@@ -85,6 +97,7 @@ pub fn envelopes() -> Vec<Kind> {
         Kind::of::<WatchQueues>(),
         Kind::of::<InspectQueues>(),
         Kind::of::<CoordinatorReply>(),
+        Kind::of::<InviteMembers>(),
         Kind::of::<CreateQueuesTopic>(),
         Kind::of::<QueueCommand>(),
         Kind::of::<EditOutcome>(),

@@ -47,6 +47,8 @@ pub struct QueueFetch {
     pub max_wait: Duration,
     /// Takes only what can be claimed along with the acknowledgements, so that it does not hold up their confirmation.
     pub looks_once: bool,
+    /// The worker asks one leader at a time, so its wait ends when another node has messages for it.
+    pub asks_in_turn: bool,
     /// Starts at the earliest offset and reads committed, unless the group's configs say otherwise.
     pub native_defaults: bool,
     /// The form of the returned batches; not `Filled`.

@@ -112,6 +112,9 @@ macro_rules! with_forwarded_calls {
                 { Box::pin(core.admin.poll_verification(r, context)).await?, rights request }
             Queue = 100, queue(envelope QueueCall => envelope CoordinatorReply)
                 { Box::pin(core.queues.serve(&r, context)).await?, rights none }
+            /// The reply is whether fetches of the group have lately found nothing on that node.
+            InviteMembers = 101, invite_members(envelope InviteMembers => proto bool)
+                { core.queues.invite_here(r).await, rights none }
             MirrorReport = 110, mirror_report(empty () => envelope MirrorReport) { core.node.mirror_report(), rights none }
             SealedEnd = 111, sealed_end(envelope SealedEnd => proto u64)
                 { Box::pin(core.mirrors.sealed_end(&r, context)).await?, rights none }

@@ -1,5 +1,6 @@
 //! ShareFetch and ShareAcknowledge. The oracle test has their answers to bad requests.
 
+mod invitations;
 mod memory;
 mod order;
 mod parts;

@@ -35,6 +35,8 @@ pub(super) struct Exchange {
     /// With the partition id of each edit.
     purposes: Vec<(u64, Purpose)>,
     waiters: Vec<Waiter>,
+    /// The holder and the partition id of each acknowledgement.
+    acknowledged: Vec<(u64, u64)>,
 }
 
 /// An exchange that is being put together.
@@ -135,6 +137,10 @@ impl Dispatcher {
             && let Some(mut ack) = self.acks.pop_front()
         {
             let change = ack.change;
+            if let QueueChange::Acknowledge(acks) = &change {
+                let acknowledged = &mut draft.exchange.acknowledged;
+                acknowledged.push((acks.holder, ack.partition_id));
+            }
             let slot = self.slots.get_mut(&ack.partition_id);
             if let Some(outcome) = slot.and_then(|slot| slot.predict(&change, rules))
                 && outcome.refusal.is_none()
@@ -187,7 +193,16 @@ impl Dispatcher {
         let Exchange {
             purposes,
             mut waiters,
+            acknowledged,
         } = self.exchange.take().unwrap_or_default();
+        for (holder, id) in acknowledged {
+            if self.invitations.note_acknowledgement(holder)
+                && let Some(slot) = self.slots.get_mut(&id)
+            {
+                // After a long job the slot has stopped reading ahead, and would not know whether to invite the member.
+                slot.claimed_at = Some(Instant::now());
+            }
+        }
         let mut outcomes = reply.map(|reply| {
             self.adopt(reply.revision, reply.views);
             reply.outcomes.into_iter()

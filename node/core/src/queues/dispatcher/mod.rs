@@ -9,6 +9,7 @@
 //! The state grants only what is available when the claim is applied. A fetch that gets nothing waits on, with a newer copy.
 
 mod claims;
+mod invitations;
 mod jobs;
 mod memory;
 
@@ -16,7 +17,7 @@ pub(super) use memory::EVICT_LEVEL;
 
 use super::{
     QueueFetch, Queues,
-    calls::CoordinatorReply,
+    calls::{CoordinatorReply, InviteMembers},
     delivery::Claimed,
     reader::{Read, ReadMode},
     slot::{Job, Slot, View},
@@ -28,9 +29,10 @@ use futures_util::{
     future::{AbortHandle, BoxFuture, abortable},
     stream::FuturesUnordered,
 };
-use imprint_node_base::failure::Failure;
+use imprint_node_base::{config::keys, failure::Failure};
 use imprint_node_state::queues::{Acquired, Queue, QueueChange, QueueRules, SetOrder, UndoClaim};
-use imprint_proto::v1::Isolation;
+use imprint_proto::{ids::NodeId, v1::Isolation};
+use invitations::Invitations;
 use memory::DEFER_LEVEL;
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -55,11 +57,13 @@ const OUTAGE_REPORTED_AFTER: Duration = Duration::from_secs(3);
 
 pub(super) type Inbox = mpsc::UnboundedSender<Order>;
 
-/// One worker's call. The calls in flight bound how many there are.
+/// One call of a worker or of another node. The calls in flight bound how many there are.
 #[derive(Default)]
 pub(super) struct Order {
     pub acks: Vec<PendingAck>,
     pub waiter: Option<Waiter>,
+    /// The reply is whether this node needs them.
+    pub invitations: Option<(InviteMembers, oneshot::Sender<bool>)>,
 }
 
 pub(super) struct PendingAck {
@@ -154,7 +158,10 @@ impl Drop for Grant {
         }));
         if !acks.is_empty() {
             // Without a dispatcher the locks time out.
-            let _ = self.inbox.send(Order { acks, waiter: None });
+            let _ = self.inbox.send(Order {
+                acks,
+                ..Order::default()
+            });
         }
     }
 }
@@ -166,6 +173,8 @@ enum Event {
     /// Whether a queue is to become ordered.
     Order(u64, Result<bool, Failure>),
     Read(u64, Result<Read, Failure>),
+    /// This node may be sent the next invitations.
+    Invited(NodeId),
 }
 
 struct Dispatcher {
@@ -184,6 +193,7 @@ struct Dispatcher {
     tasks: FuturesUnordered<BoxFuture<'static, Option<Event>>>,
     /// Each fetch begins with another of its partitions.
     turn: usize,
+    invitations: Invitations,
 }
 
 impl Queues {
@@ -215,6 +225,7 @@ impl Queues {
             outage: None,
             tasks: FuturesUnordered::new(),
             turn: 0,
+            invitations: Invitations::default(),
         };
         dispatcher.admit(order);
         tokio::spawn(dispatcher.run(orders));
@@ -237,11 +248,13 @@ impl Dispatcher {
             while let Some(event) = self.tasks.next().now_or_never().flatten() {
                 self.handle(event);
             }
+            self.shorten_waits();
             self.start_exchange(&rules);
             self.refresh(&rules);
             self.evict(&rules);
             self.start_jobs(&rules);
             self.answer_waiters();
+            self.send_invitations(&rules);
             if self.retire(&orders) {
                 return;
             }
@@ -265,6 +278,9 @@ impl Dispatcher {
 
     fn admit(&mut self, order: Order) {
         self.acks.extend(order.acks);
+        if let Some((call, reply)) = order.invitations {
+            let _ = reply.send(self.invitations.receive(NodeId(call.node), &call.members));
+        }
         let Some(mut waiter) = order.waiter else {
             return;
         };
@@ -279,6 +295,16 @@ impl Dispatcher {
             });
             // Its replicas may have moved.
             slot.found = found.clone();
+        }
+        if waiter.fetch.asks_in_turn {
+            let [wait_ends, _] = waiter.deadlines();
+            self.invitations.note_fetch(
+                waiter.holder,
+                waiter.partition_ids().collect(),
+                waiter.fetch.min_bytes,
+                wait_ends,
+                self.queues.node.settings.get(keys::QUEUES_MAX_MEMBERS) as usize,
+            );
         }
         self.waiters.push_back(waiter);
     }
@@ -323,6 +349,7 @@ impl Dispatcher {
                 is_ordered.then_some(QueueChange::SetOrder(SetOrder { is_ordered }))
             }),
             Some(Event::Read(id, read)) => self.finish_read(id, read),
+            Some(Event::Invited(node)) => self.invitations.note_sent(node),
         }
     }
 
@@ -349,7 +376,11 @@ impl Dispatcher {
         }
     }
 
-    fn answer(&self, waiter: Waiter) {
+    fn answer(&mut self, waiter: Waiter) {
+        match waiter.fetched.iter().any(|(_, result)| result.is_ok()) {
+            true => self.invitations.note_delivery(waiter.holder),
+            false => self.invitations.note_empty_answer(waiter.holder),
+        }
         let slots = waiter.partition_ids().filter_map(|id| self.slots.get(&id));
         let trimmed = slots.map(Slot::trimmed).fold(0, u64::saturating_add);
         let grant = Grant {
@@ -365,9 +396,12 @@ impl Dispatcher {
     /// Ends the fetches that have a failure to report, or have waited long enough.
     fn answer_waiters(&mut self) {
         let (now, is_stopping) = (Instant::now(), self.queues.node.is_stopping());
-        let outage = self.outage.as_ref();
+        let outage = self.outage.clone();
         let outage = outage.filter(|(since, _)| now - *since >= OUTAGE_REPORTED_AFTER);
         for mut waiter in std::mem::take(&mut self.waiters) {
+            if waiter.was_planned {
+                self.invitations.note_idle(waiter.holder, now);
+            }
             let [wait_ends, look_ends] = waiter.deadlines();
             let is_settled = |id| self.slots.get(&id).is_some_and(Slot::is_settled);
             let was_looked_at = || waiter.was_planned && waiter.partition_ids().all(is_settled);
@@ -376,7 +410,7 @@ impl Dispatcher {
                 || waiter.was_planned && (waiter.fetch.looks_once || !waiter.fetched.is_empty())
                 || now >= wait_ends && (outage.is_some() || was_looked_at())
             {
-                if let Some((_, failure)) = outage {
+                if let Some((_, failure)) = &outage {
                     for found in waiter.fetch.partitions.clone() {
                         waiter.fail(&found, failure);
                     }

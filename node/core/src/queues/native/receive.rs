@@ -65,6 +65,7 @@ impl Queues {
             whole_batches: false,
             max_wait: Duration::from_millis(max_wait_ms.into()),
             looks_once: has_acks,
+            asks_in_turn: false,
             native_defaults: true,
             form: Form::Plain,
         });

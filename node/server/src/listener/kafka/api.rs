@@ -3,7 +3,6 @@
 mod outcome;
 
 use super::{Call, connection::Closed, fetch, fetch_frame, produce, share};
-use crate::clients::Event;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use imprint_node_core::Pipeline;
@@ -173,7 +172,7 @@ async fn api_versions(call: &Call, request: ApiVersionsRequest) -> ApiVersionsRe
             "{name:.100}/{:.100}",
             request.client_software_version.as_str()
         );
-        call.connection.note(Event::Software(&software));
+        call.connection.note_software(&software);
     }
     super::admin::features::with_features(call, advertised())
 }

@@ -17,7 +17,10 @@ use kafka_protocol::protocol::StrBytes;
 use parking_lot::Mutex;
 use std::{
     net::SocketAddr,
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 use tokio_util::sync::CancellationToken;
@@ -32,6 +35,7 @@ pub(crate) struct Connection {
     /// As it was before any login.
     client: Principal,
     pub(super) sasl: Mutex<Sasl>,
+    is_librdkafka: AtomicBool,
     pub(super) server: Arc<Server>,
     advertised: HostPort,
     /// No further request is read.
@@ -57,6 +61,7 @@ impl Connection {
             caller: Mutex::new(caller),
             client,
             sasl: Mutex::default(),
+            is_librdkafka: AtomicBool::new(false),
             server: Arc::clone(server),
             advertised: advertised.clone(),
             closing: stopping.child_token(),
@@ -67,6 +72,17 @@ impl Connection {
     /// Counts an event for the connection's client.
     pub(super) fn note(&self, event: Event<'_>) {
         self.client.note(event);
+    }
+
+    /// Takes the client's `name/version`. Bindings of librdkafka replace its name, and most add it to their version.
+    pub(super) fn note_software(&self, software: &str) {
+        let is_librdkafka = software.contains("rdkafka") || software.starts_with("confluent-kafka");
+        self.is_librdkafka.store(is_librdkafka, Ordering::Relaxed);
+        self.note(Event::Software(software));
+    }
+
+    pub(super) fn is_librdkafka(&self) -> bool {
+        self.is_librdkafka.load(Ordering::Relaxed)
     }
 }
 

@@ -211,6 +211,7 @@ impl Exchange<'_> {
                 false => wanted.max_wait.min(core.limits().max_wait),
             },
             looks_once: false,
+            asks_in_turn: call.connection.is_librdkafka(),
             native_defaults: false,
             form: Form::Kafka {
                 fetch_version: FETCH_VERSION,

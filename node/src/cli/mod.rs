@@ -97,7 +97,11 @@ pub fn main() -> ExitCode {
         ),
         Command::Tls(command) => ended(&cli.global, tls::run(cli.global.output, command)),
         Command::Context(command) => ended(&cli.global, contexts::run(&cli.global, command)),
-        Command::Log(args) => ended(&cli.global, log::run(&cli.global, args)),
+        Command::Log(args) => {
+            // A replay of the write-ahead log keeps a file open for each replica.
+            imprint_node_base::file_limit::raise();
+            ended(&cli.global, log::run(&cli.global, args))
+        }
         Command::Completion { shell } => ended(&cli.global, completion(shell)),
         Command::Explain { reason } => ended(
             &cli.global,

@@ -5,7 +5,7 @@
 //! limit, and its backlog shrinks as if nothing were written.
 //!
 //! The credit is spent on the oldest bytes, as it is earned. Exempting the new bytes themselves would leave them all to the end, to be
-//! read with no limit. A new leader starts without credit, and takes what is missing then for the backlog.
+//! read with no limit. A new leader starts without credit for the log, and takes what is missing then for the backlog.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use super::catchup::QUORUM_CHECK_INTERVAL;
 use crate::journal::Journal;
 
 /// The most credit that one stream saves up, which bounds the burst after its replica was slower than the writes.
-const MAX_LOG_CREDIT_BYTES: u64 = 256 << 20;
+const MAX_CREDIT_BYTES: u64 = 256 << 20;
 /// Less credit than this is not worth a disk read and a request.
 const MIN_READ_BYTES: u64 = 64 << 10;
 
@@ -30,9 +30,7 @@ impl LogCredit {
     /// The unspent bytes, given the journal's [`Journal::appended_bytes`].
     pub(super) fn balance(&mut self, appended: u64) -> u64 {
         let spent_upto = self.spent_upto.get_or_insert(appended);
-        *spent_upto = appended
-            .saturating_sub(MAX_LOG_CREDIT_BYTES)
-            .max(*spent_upto);
+        *spent_upto = appended.saturating_sub(MAX_CREDIT_BYTES).max(*spent_upto);
         appended.saturating_sub(*spent_upto)
     }
 
@@ -70,7 +68,10 @@ impl FileCredits {
     /// Credits `bytes` to the `live` replicas, and closes the others' credit: what a replica misses while it is down is backlog.
     pub(super) fn earn(&self, bytes: u64, live: &[u64]) {
         self.0.lock().retain(|replica, balance| {
-            *balance += bytes;
+            // A file's credit is never cut, or a large one would wait for the limit after all.
+            if *balance < MAX_CREDIT_BYTES {
+                *balance += bytes;
+            }
             live.contains(replica)
         });
     }
@@ -97,8 +98,8 @@ mod tests {
         credit.spend(300);
         assert_eq!(credit.balance(1250), 0);
         assert_eq!(credit.balance(1350), 50);
-        assert_eq!(credit.balance(1 << 40), MAX_LOG_CREDIT_BYTES);
-        credit.spend(MAX_LOG_CREDIT_BYTES);
+        assert_eq!(credit.balance(1 << 40), MAX_CREDIT_BYTES);
+        credit.spend(MAX_CREDIT_BYTES);
         assert_eq!(credit.balance(1 << 40), 0);
     }
 
@@ -112,5 +113,7 @@ mod tests {
         assert_eq!([2, 3].map(|replica| credits.take(replica, 1)), [None; 2]);
         let taken = [100; 3].map(|bytes| credits.take(1, bytes));
         assert_eq!(taken, [Some(100), Some(20), None]);
+        (0..2).for_each(|_| credits.earn(MAX_CREDIT_BYTES + 1, &[1]));
+        assert_eq!(credits.take(1, u64::MAX), Some(MAX_CREDIT_BYTES + 1));
     }
 }

@@ -1,6 +1,6 @@
 //! A log's checkpoint: saves the active segment's index and the producer table, so that a start reads only what came later.
 //!
-//! Nothing is synced, and no append waits. A killed process leaves both files in the page cache, and the system writes them within
+//! Nothing is synced, so an append waits at most for a write to the page cache. A killed process leaves both files in the page cache, and the system writes them within
 //! its usual half minute. Both can be derived from the log, and a start uses them only if they match it. So a checkpoint that is lost,
 //! torn or stale costs only time.
 //!

@@ -450,7 +450,8 @@ impl<'j> Indexer<'j> {
         // A truncation holds this lock from shortening the file until it has shortened the index in memory.
         let _no_truncation = active.index_scan.lock();
         let _unchanged = active.sidecar_lock.lock();
-        if self.journal.has_segment(active.name.base_offset) {
+        let is_due = active.with(|body| body.index.in_memory().is_some_and(|it| may_retry(it)));
+        if is_due && self.journal.has_segment(active.name.base_offset) {
             self.write_unsaved_records(&active);
         }
     }
@@ -469,9 +470,13 @@ impl<'j> Indexer<'j> {
 
 fn is_save_due(index: &SegmentIndex) -> bool {
     let is_far = |first: &IndexRecord| index.last.end_pos - first.last_pos >= SAVE_EVERY_BYTES;
-    let waiting = index.unsaved.len();
-    waiting >= 2 * index.refused
-        && (waiting >= SAVE_EVERY_RECORDS || index.unsaved.first().is_some_and(is_far))
+    may_retry(index)
+        && (index.unsaved.len() >= SAVE_EVERY_RECORDS || index.unsaved.first().is_some_and(is_far))
+}
+
+/// After a failed save, the next waits for twice as many records.
+fn may_retry(index: &SegmentIndex) -> bool {
+    index.unsaved.len() >= 2 * index.refused
 }
 
 fn if_usable<T>(answer: Result<T, NoAnswer>) -> io::Result<Option<T>> {

@@ -5,7 +5,7 @@
 //! size for each, and is searched on disk. So a sealed segment keeps only the number of its records in memory, and the active one
 //! also those that are not saved yet.
 //!
-//! The writer adds batches once they are synced. It appends to the file every MiB, at a seal and at a close, and
+//! The writer adds batches once they are synced. It appends to the file every MiB, at a checkpoint, a seal and a close, and
 //! never syncs it: what is lost is derived again. Recovery starts its scan after a saved record.
 //!
 //! An index may cover only the start of its segment, and the caller then scans the rest. One that is missing, damaged, stale or

@@ -8,7 +8,7 @@
 //! caught up, so entries that the table already covers are skipped when they arrive.
 //!
 //! Between those saves, each checkpoint overwrites `producers.recent` without a sync. That file only shortens the replay: it counts if the
-//! log has its last entry, and never stands in for a lost table.
+//! log has its last entry, and only if `producers` or a snapshot's table is usable.
 
 use std::io;
 use std::num::NonZeroU32;
@@ -63,7 +63,7 @@ pub(in crate::journal) struct PersistState {
     bytes_since_save: u64,
     /// A save has been started, and has not taken the table yet.
     is_save_queued: bool,
-    /// The table's size when it was last encoded for a file.
+    /// The table's size when it was last loaded, or encoded for a file.
     saved_bytes: u64,
     /// The table is incomplete, because entries that it must be rebuilt from are damaged.
     is_incomplete: bool,
@@ -361,7 +361,7 @@ impl Journal {
             false => None,
         };
         let known = match noted && known.is_none() {
-            // Removing the saved table is the way to have it rebuilt.
+            // Removing the saved tables is the way to have them rebuilt.
             true => None,
             false => recent
                 .into_iter()
@@ -402,6 +402,7 @@ impl Journal {
         let disk = self.io.disk.as_ref();
         let own = match read_if_there(disk, &path) {
             Ok(Some(bytes)) => {
+                self.inner.lock().producer_persistence.saved_bytes = bytes.len() as u64;
                 decode(self.group, self.io.cluster(), bytes).map_err(|error| error.to_string())
             }
             Ok(None) => Err("the file is missing".to_owned()),

@@ -200,7 +200,7 @@ impl Dispatcher {
                 && let Some(slot) = self.slots.get_mut(&id)
             {
                 // After a long job the slot has stopped reading ahead, and would not know whether to invite the member.
-                slot.claimed_at = Some(Instant::now());
+                slot.acknowledged_at = Some(Instant::now());
             }
         }
         let mut outcomes = reply.map(|reply| {

@@ -89,6 +89,8 @@ pub(super) struct Slot {
     /// When the last read began.
     pub requested_at: Instant,
     pub claimed_at: Option<Instant>,
+    /// When a share group's member last acknowledged one of its messages.
+    pub acknowledged_at: Option<Instant>,
     pub read_at: Instant,
     pub wanted_at: Instant,
     /// After a failure, nothing is read until then.
@@ -115,6 +117,7 @@ impl Slot {
             is_deferred: false,
             requested_at: Instant::now(),
             claimed_at: None,
+            acknowledged_at: None,
             read_at: Instant::now(),
             wanted_at: Instant::now(),
             paused_until: None,
@@ -386,8 +389,8 @@ impl Slot {
     }
 
     fn is_busy(&self) -> bool {
-        self.claimed_at
-            .is_some_and(|at| at.elapsed() < KEEP_BATCHES)
+        let used_at = self.claimed_at.max(self.acknowledged_at);
+        used_at.is_some_and(|at| at.elapsed() < KEEP_BATCHES)
     }
 
     fn is_stale(&self) -> bool {

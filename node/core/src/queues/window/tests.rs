@@ -15,7 +15,7 @@ use imprint_proto::{
     limits::BatchLimits,
     v1::Isolation,
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::{collections::BTreeSet, sync::Arc};
 
 const READ_OFFSETS: u64 = 20;

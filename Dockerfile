@@ -1,6 +1,6 @@
 # Imprint's image. It builds with BuildKit and with the classic builder.
 
-ARG RUST_IMAGE=rust:1.95-bookworm
+ARG RUST_IMAGE=rust:1.100-bookworm
 ARG RUNTIME_IMAGE=debian:bookworm-slim
 
 # The manifests, with an empty file for each target that cargo lists. Editing a source file does not change the result, so the

@@ -26,7 +26,7 @@ impl SegmentFile {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         SegmentFile {
             name: name.into_owned(),
-            sha256: format!("{:x}", Sha256::digest(raw)),
+            sha256: hex::encode(Sha256::digest(raw)),
             exact: len == raw.len(),
             batches: raw[..len].to_vec(),
             path,

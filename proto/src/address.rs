@@ -30,7 +30,7 @@ impl HostPort {
         let (host, port) = text.rsplit_once(':')?;
         let bare = host.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
         let is_valid = !bare.unwrap_or(host).is_empty() && !port.starts_with('+');
-        Some(Self::new(bare.unwrap_or(host), port.parse().ok()?)).filter(|_| is_valid)
+        is_valid.then_some(Self::new(bare.unwrap_or(host), port.parse().ok()?))
     }
 
     /// Stands for every interface and so means nothing to somebody else.

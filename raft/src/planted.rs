@@ -191,10 +191,9 @@ impl Bug {
     /// Whether the code is to make this mistake.
     #[inline]
     pub fn is_planted(self) -> bool {
-        #[cfg(debug_assertions)]
-        if PLANTED.get() == Some(&self) {
-            return true;
+        cfg_select! {
+            debug_assertions => PLANTED.get() == Some(&self),
+            _ => false,
         }
-        false
     }
 }

@@ -19,7 +19,7 @@ use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, Pace};
 use imprint_cluster_tests::readers::Readers;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const TOPIC: &str = "soak";
 const NODES: [u64; 3] = [1, 2, 3];

@@ -10,7 +10,7 @@ use imprint_client::v1::{self, AclRight, BindingOperation, link_source::Kind};
 use imprint_client::{
     Client, ClientError, Credentials, NewTopic, PollOptions, Position, SendOptions,
 };
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use tokio::time::sleep;
 use tonic::Code;
 

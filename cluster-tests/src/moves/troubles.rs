@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use imprint_client::Client;
 use imprint_client::v1::MirrorState;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::{Instant, sleep};
 
 use super::users::{PAUSE, Reader, Told, bounds, equal, require, retry, until};

@@ -59,7 +59,7 @@ fn write_input(path: &Path) -> String {
         out.write_all(line.as_bytes()).expect("space on the disk");
     }
     out.flush().expect("space on the disk");
-    format!("{:x}", hash.finalize())
+    hex::encode(hash.finalize())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -84,7 +84,7 @@ async fn a_million_lines_come_back_the_same_from_each_node() {
             "--exit-at-end",
         ];
         let output = cluster.imprint_ok(&args);
-        let digest = format!("{:x}", Sha256::digest(&output));
+        let digest = hex::encode(Sha256::digest(&output));
         assert_eq!(digest, expected, "node {node} gave {} bytes", output.len());
     }
 

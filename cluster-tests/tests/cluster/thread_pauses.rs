@@ -8,7 +8,7 @@ use imprint_cluster_tests::hold::no_panics;
 use imprint_cluster_tests::load::{Load, Pace};
 use imprint_corpus::eventually;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::audit::{Run, TOPIC, verify, wait_for_progress};
 use crate::mirror::ok;

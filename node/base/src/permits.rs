@@ -140,7 +140,7 @@ impl Budget {
             (used + room <= self.limit || used == 0).then_some(after)
         };
         self.used
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, fits)
             .ok()?;
         Some(Permit {
             budget: Arc::clone(self),

@@ -54,13 +54,13 @@ impl std::fmt::Display for Audited {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
-            "{} acknowledged, {} refused, {} stored from {} on, {} bytes on each node with digest {:.16x}",
+            "{} acknowledged, {} refused, {} stored from {} on, {} bytes on each node with digest {:.16}",
             self.acknowledged,
             self.refused,
             self.stored,
             self.start,
             self.bytes.len(),
-            Sha256::digest(&self.bytes)
+            hex::encode(Sha256::digest(&self.bytes))
         )
     }
 }

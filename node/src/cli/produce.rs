@@ -412,7 +412,7 @@ async fn send_line(
     let key = encoder.encode(Part::Key, message.key, sent.messages + 1)?;
     let value = encoder.encode(
         Part::Value,
-        Some(payload).filter(|_| !is_tombstone),
+        (!is_tombstone).then_some(payload),
         sent.messages + 1,
     )?;
     let headers = Vec::from_iter(

@@ -250,7 +250,7 @@ fn a_panic_ends_the_process_unless_it_is_contained() {
     const AS_NODE: &str = "TEST_AS_NODE";
     if std::env::var_os(AS_NODE).is_some() {
         std::thread::spawn(panic_on_request);
-        imprint_node_server::serve::run(ServeArgs::default(), None);
+        _ = imprint_node_server::serve::run(ServeArgs::default(), None);
         return;
     }
     let log = tempfile::NamedTempFile::new().unwrap();

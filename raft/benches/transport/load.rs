@@ -208,7 +208,7 @@ impl Pair {
             callers.spawn(async move {
                 let mut own = Vec::new();
                 while left
-                    .fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1))
+                    .try_update(Relaxed, Relaxed, |left| left.checked_sub(1))
                     .is_ok()
                 {
                     let begun = Instant::now();

@@ -83,7 +83,7 @@ impl Gate {
             };
             (!is_refused || Bug::WorkOutlivesReplica.is_planted()).then_some(state + 1)
         };
-        match self.state.fetch_update(SeqCst, SeqCst, admit) {
+        match self.state.try_update(SeqCst, SeqCst, admit) {
             Ok(_) => Ok(Admission {
                 gate: Arc::clone(self),
                 task_id: None,

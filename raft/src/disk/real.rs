@@ -3,7 +3,7 @@
 //! `fadvise`, `fallocate`, `preadv2` and `sync_file_range` are used on Linux only. Elsewhere the defaults of [`DiskFile`] apply: checks may read from the page
 //! cache, the state log preallocates nothing, and the reserve is written as zeros.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, IoSlice};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
@@ -73,14 +73,15 @@ fn lock_exclusively(path: &Path, file: File) -> io::Result<Box<dyn DirLock>> {
         let what = format!("{}: another process holds it", path.display());
         io::Error::new(io::ErrorKind::WouldBlock, what)
     };
-    if !with_path(path, fs4::fs_std::FileExt::try_lock_exclusive(&file))? {
-        return Err(taken());
+    match file.try_lock() {
+        Err(TryLockError::WouldBlock) => return Err(taken()),
+        locked => with_path(path, locked.map_err(io::Error::from))?,
     }
     let dir = with_path(path, File::open(super::parent(path)?))?;
-    match fs4::fs_std::FileExt::try_lock_exclusive(&dir) {
-        Ok(false) => Err(taken()),
-        Ok(true) => Ok(Box::new(RealLock(vec![file, dir]))),
-        Err(_) => Ok(Box::new(RealLock(vec![file]))),
+    match dir.try_lock() {
+        Ok(()) => Ok(Box::new(RealLock(vec![file, dir]))),
+        Err(TryLockError::WouldBlock) => Err(taken()),
+        Err(TryLockError::Error(_)) => Ok(Box::new(RealLock(vec![file]))),
     }
 }
 

@@ -66,7 +66,8 @@ fn hold(path: &Path) -> Option<Removed> {
     let space = rustix::fs::fstatvfs(&file).ok()?;
     let limit = MAX_BYTES.min(space.f_bavail.saturating_mul(space.f_frsize) / FREE_SHARE);
     let waiting = WAITING_BYTES.fetch_add(bytes, Relaxed) + bytes;
-    Some(Removed { file, bytes }).filter(|_| waiting <= limit)
+    // Made in any case, since dropping it takes the bytes off again.
+    (waiting <= limit).then_some(Removed { file, bytes })
 }
 
 /// Leaves the file whole if anything else can still reach it.

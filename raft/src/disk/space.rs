@@ -142,9 +142,9 @@ impl SpaceGate {
 
     fn count_written(&self, bytes: u64) {
         let count = |left: u64| (left > 0).then(|| left.saturating_sub(bytes));
-        let before =
-            self.bytes_until_wake
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, count);
+        let before = self
+            .bytes_until_wake
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, count);
         if before.is_ok_and(|left| left <= bytes) {
             self.monitor_wake.notify_one();
         }

@@ -122,12 +122,9 @@ impl SledMeta {
 
 /// Waits until no other process holds the store. What else may be wrong with the file is for sled to say.
 fn wait_until_free(path: &Path) -> Result<(), MetaError> {
-    let is_held = || {
-        let file = fs::File::open(path)?;
-        fs4::fs_std::FileExt::try_lock_exclusive(&file).map(|taken| !taken)
-    };
+    let is_held = |file: fs::File| matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock));
     for _ in 0..LOCK_TRIES {
-        if !is_held().unwrap_or(false) {
+        if !fs::File::open(path).is_ok_and(is_held) {
             return Ok(());
         }
         std::thread::sleep(LOCK_AGAIN_AFTER);
@@ -349,7 +346,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fill(&SledMeta::open(dir.path()).unwrap());
         let file = fs::File::open(dir.path().join("meta").join(LOCKED)).unwrap();
-        assert!(fs4::fs_std::FileExt::try_lock_exclusive(&file).unwrap());
+        file.try_lock().unwrap();
         let data = dir.path().to_owned();
         let opening = std::thread::spawn(move || SledMeta::open(&data));
         // Whether it has tried by now or not: it finds the store as it was.

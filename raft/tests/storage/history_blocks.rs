@@ -4,7 +4,7 @@
 mod target;
 
 use imprint_proto::limits::CEILING_MAX_BATCH_BYTES;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use target::{block, expand};
 
 fn text(n: u32) -> Vec<u8> {

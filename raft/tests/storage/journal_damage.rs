@@ -267,7 +267,7 @@ fn valid_batches_that_are_not_those_that_were_sealed_are_damage_of_the_whole_seg
 fn what_the_written_segment_lost_is_written_again_from_memory() {
     type Harm = fn(&mut Vec<u8>);
     let harms: [(&str, Harm); 4] = [
-        ("cut behind a batch", |bytes| bytes.truncate(0)),
+        ("cut behind a batch", Vec::clear),
         ("cut", |bytes| bytes.truncate(700)),
         ("a header", |bytes| bytes[9] ^= 1),
         ("a message", |bytes| bytes[300] ^= 1),

@@ -8,7 +8,7 @@ use imprint_cluster_tests::fixture::transactions::store;
 use imprint_cluster_tests::tamper::files_below;
 use imprint_corpus::eventually;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 
 use super::support::{Process, kcat, run, tool};

@@ -2,7 +2,7 @@
 
 use jsonwebtoken::{
     Algorithm, DecodingKey, DecodingKeyKind,
-    crypto::{CryptoProvider, JwkUtils, JwtVerifier},
+    crypto::{CryptoProvider, JwtVerifier, KeyUtils},
     errors::ErrorKind,
     signature::{Error, Verifier},
 };
@@ -11,7 +11,7 @@ use ring::signature::{self as algorithms, RsaPublicKeyComponents, UnparsedPublic
 static RING: CryptoProvider = CryptoProvider {
     signer_factory: |_, _| Err(ErrorKind::InvalidAlgorithm.into()),
     verifier_factory: |algorithm, key| Ok(Box::new(Ring(*algorithm, key.clone()))),
-    jwk_utils: JwkUtils::new_unimplemented(),
+    key_utils: KeyUtils::new_unimplemented(),
 };
 
 pub(super) fn install() {

@@ -74,7 +74,10 @@ impl Authority {
         if !files.any_exists() {
             let key = new_key()?;
             // Two CAs in one bundle need different names.
-            let name = format!("Imprint CA {:.8x}", Sha256::digest(key.public_key_raw()));
+            let name = format!(
+                "Imprint CA {:.8}",
+                hex::encode(Sha256::digest(key.public_key_raw()))
+            );
             let mut params = params(&name, Vec::new(), CA_LIFETIME)?;
             params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
             params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];

@@ -77,6 +77,7 @@ pub(super) struct Pending {
 
 impl Produce {
     /// Checks a batch against the partition's state and proposes it.
+    #[expect(clippy::result_large_err, reason = "little more than a `Failure`")]
     pub(super) async fn append(
         &self,
         batch: AdmittedBatch,

@@ -104,6 +104,7 @@ impl Produce {
     }
 
     /// Converts the records to a batch, within the byte budgets, and charges its stored size to the user's quota.
+    #[expect(clippy::result_large_err, reason = "little more than a `Failure`")]
     pub(super) async fn admit_records(
         &self,
         found: &Found,

@@ -201,7 +201,10 @@ fn generate(dice: &mut Dice, depth: u32, is_inside: bool) -> Value {
             _ if depth == 0 => continue,
             "properties" => NAMES
                 .into_iter()
-                .filter_map(|name| Some((name, inner(dice, true))).filter(|_| !dice.one_in(3)))
+                .filter_map(|name| {
+                    let property = (name, inner(dice, true));
+                    (!dice.one_in(3)).then_some(property)
+                })
                 .collect(),
             "patternProperties" => json!({ dice.pick(&["^x", "a$"]): inner(dice, true) }),
             "additionalProperties" if dice.one_in(2) => false.into(),

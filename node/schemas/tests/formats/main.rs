@@ -11,7 +11,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use imprint_schemas::{Budget, Format, Framed, Schema};
 use prost::Message;
 use prost_types::FileDescriptorProto;
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
 fn parse(format: Format, text: &str) -> Schema {
     Schema::parse(format, text, &[]).unwrap_or_else(|error| panic!("{error}: {text}"))

@@ -119,14 +119,8 @@ pub fn ports(nodes: u16, ephemeral: bool) -> io::Result<Vec<Ports>> {
     let bind = |_| TcpListener::bind((*LOOPBACK, 0));
     let bound: Vec<TcpListener> = (0..3 * nodes).map(bind).collect::<io::Result<_>>()?;
     let free: Vec<u16> = bound.into_iter().map(reserve).collect::<io::Result<_>>()?;
-    Ok(free
-        .chunks_exact(3)
-        .map(|three| Ports {
-            client: three[0],
-            peer: three[1],
-            http: three[2],
-        })
-        .collect())
+    let ports = |&[client, peer, http]: &[u16; 3]| Ports { client, peer, http };
+    Ok(free.as_chunks().0.iter().map(ports).collect())
 }
 
 /// Closes a listener and leaves its port in TIME_WAIT, which needs no descriptor. A node can listen on such a port, but Linux gives it

@@ -1,6 +1,6 @@
 use super::*;
 use crate::replicated::StateMachine;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::collections::BTreeMap;
 
 fn schema(text: &str, references: &[(&str, u32)]) -> StoredSchema {

@@ -17,8 +17,8 @@ use std::time::Duration;
 use openraft::OptionalSend;
 use openraft_rt::AsyncRuntime;
 use openraft_rt_tokio::TokioRuntime;
-use rand10::SeedableRng;
-use rand10::rngs::SmallRng;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
 
 thread_local! {
     /// The next seed of this thread's generator; `None` outside of a simulation.
@@ -101,7 +101,7 @@ impl AsyncRuntime for SeamRuntime {
                 cell.set(Some(seed.wrapping_add(SEED_STEP)));
                 SmallRng::seed_from_u64(seed)
             }
-            None => SmallRng::from_rng(&mut rand10::rng()),
+            None => SmallRng::from_rng(&mut rand::rng()),
         })
     }
 

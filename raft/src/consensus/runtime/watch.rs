@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
 
 use openraft_rt::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
-use parking_lot::{RwLock, RwLockReadGuard};
+use parking_lot::{RecursiveRwLock, RecursiveRwLockReadGuard};
 use tokio::sync::Notify;
 
 pub struct SmallWatch;
@@ -18,7 +18,7 @@ struct Shared<T> {
     senders: AtomicUsize,
     receivers: AtomicUsize,
     waiters: Notify,
-    value: RwLock<T>,
+    value: RecursiveRwLock<T>,
 }
 
 pub struct Sender<T>(Arc<Shared<T>>);
@@ -31,7 +31,7 @@ pub struct Receiver<T> {
 impl Watch for SmallWatch {
     type Sender<T: Send + Sync> = Sender<T>;
     type Receiver<T: Send + Sync> = Receiver<T>;
-    type Ref<'a, T: Send + 'a> = RwLockReadGuard<'a, T>;
+    type Ref<'a, T: Send + 'a> = RecursiveRwLockReadGuard<'a, T>;
 
     fn channel<T: Send + Sync>(init: T) -> (Sender<T>, Receiver<T>) {
         let sender = Sender(Arc::new(Shared {
@@ -39,7 +39,7 @@ impl Watch for SmallWatch {
             senders: AtomicUsize::new(1),
             receivers: AtomicUsize::new(0),
             waiters: Notify::new(),
-            value: RwLock::new(init),
+            value: RecursiveRwLock::new(init),
         }));
         let receiver = sender.subscribe();
         (sender, receiver)
@@ -69,8 +69,8 @@ impl<T: Send + Sync> WatchSender<SmallWatch, T> for Sender<T> {
         is_modified
     }
 
-    fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
-        self.0.value.read_recursive()
+    fn borrow_watched(&self) -> RecursiveRwLockReadGuard<'_, T> {
+        self.0.value.read()
     }
 
     fn subscribe(&self) -> Receiver<T> {
@@ -95,12 +95,12 @@ impl<T: Send + Sync> WatchReceiver<SmallWatch, T> for Receiver<T> {
         }
     }
 
-    fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
-        self.shared.value.read_recursive()
+    fn borrow_watched(&self) -> RecursiveRwLockReadGuard<'_, T> {
+        self.shared.value.read()
     }
 
-    fn borrow_and_update(&mut self) -> RwLockReadGuard<'_, T> {
-        let value = self.shared.value.read_recursive();
+    fn borrow_and_update(&mut self) -> RecursiveRwLockReadGuard<'_, T> {
+        let value = self.shared.value.read();
         self.seen = self.shared.version.load(SeqCst);
         value
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use imprint_proto::batch::StampedBatch;
-use rand::{RngCore, SeedableRng, rngs::StdRng};
+use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use super::super::history::{FileWriter, StepError};
 use super::super::{Group, GroupsConfig, ReplicaNode, Survivor};

@@ -86,7 +86,7 @@ fn wal_writes(file: &[u8], mut visit: impl FnMut(&str, usize, &[u8])) -> Option<
         if trailer != 0 {
             continue;
         }
-        let plain = (compressed != 0).then(|| lz4_flex::decompress_size_prepended(body));
+        let plain = (compressed != 0).then(|| lz4_flex::block::decompress_size_prepended(body));
         let plain = plain.transpose().expect("its checksum is valid");
         let mut writes = plain.as_deref().unwrap_or(body);
         while !writes.is_empty() {

@@ -65,7 +65,7 @@ impl Copies {
             };
             let (shown, len) = (path.display(), old.len());
             note!("index damage on {host}, which is {state}: {harm:?}, {len} bytes of {shown}");
-            let new = Some(new).filter(|_| !matches!(harm, Harm::Delete));
+            let new = (!matches!(harm, Harm::Delete)).then_some(new);
             machine.drive.tamper(&path, new.as_deref());
         }
     }

@@ -9,7 +9,7 @@ use imprint_raft::consensus::seed_this_thread;
 use imprint_raft::seams::{Clock, Entropy};
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
-use rand::{Rng as _, RngCore, SeedableRng};
+use rand::{Rng as _, RngExt as _, SeedableRng};
 
 /// Simulated milliseconds: a duration, or a time since the start of the run.
 pub type Millis = u64;
@@ -29,7 +29,7 @@ pub(super) fn set_now(time: Millis) {
 
 /// Seeds everything that libraries draw from the process or the thread.
 pub fn make_deterministic(seed: u64) {
-    mad_turmoil::rand::set_rng(rand10::SeedableRng::seed_from_u64(seed));
+    mad_turmoil::rand::set_rng(rand::SeedableRng::seed_from_u64(seed));
     seed_this_thread(Some(seed));
 }
 

@@ -35,7 +35,7 @@ impl Opens {
                 let mut open = Box::pin(open);
                 let Some(opened) = node.unless_hanging(group, &mut open).await else {
                     let count = |hanging| (hanging < MAX_HANGING_REPLICAS).then_some(hanging + 1);
-                    return match hanging.fetch_update(Relaxed, Relaxed, count) {
+                    return match hanging.try_update(Relaxed, Relaxed, count) {
                         Ok(_) => Err((group, open)),
                         Err(_) => Ok(open.await),
                     };

@@ -314,7 +314,7 @@ async fn stage(
         let member = groups::identity(
             &request.member_id,
             request.group_instance_id.as_deref(),
-            request.generation_id,
+            request.generation_id_or_member_epoch,
         );
         let commit = AnyCommit::Classic(ClassicCommit {
             group: group.to_owned(),

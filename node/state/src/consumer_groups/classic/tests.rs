@@ -6,7 +6,7 @@ use crate::consumer_groups::{
 };
 use bytes::Bytes;
 use imprint_proto::envelope;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 fn topic() -> TopicFacts {
     TopicFacts {

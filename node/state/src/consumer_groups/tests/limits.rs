@@ -2,7 +2,7 @@
 
 use super::*;
 use imprint_proto::envelope;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 fn limited() -> GroupsState {
     let mut state = GroupsState::default();

@@ -4,7 +4,7 @@ mod kept;
 
 use super::*;
 use crate::replicated::StateMachine;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::collections::BTreeMap;
 
 const RULES: QueueRules = QueueRules {

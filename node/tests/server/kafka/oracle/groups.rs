@@ -488,7 +488,7 @@ pub async fn commit_in_transaction(
         requests::commit_in_transaction(&name, producer, 0, group, topic, 0, side.within(-10..100))
             .with_member_id(text(id))
             .with_group_instance_id(instance.map(text))
-            .with_generation_id(generation);
+            .with_generation_id_or_member_epoch(generation);
     side.step(case, 3..=3, &request).await;
     side.ask(3, &requests::end_transaction(&name, producer, 0, true))
         .await;

@@ -12,7 +12,7 @@ use kafka_protocol::{
     protocol::Request,
 };
 use rand::{
-    Rng, SeedableRng,
+    RngExt, SeedableRng,
     distr::uniform::{SampleRange, SampleUniform},
     rngs::StdRng,
 };

@@ -277,7 +277,7 @@ impl Producer {
         } else if side.one_in(8) {
             let request = request
                 .with_member_id("nobody".into())
-                .with_generation_id(1);
+                .with_generation_id_or_member_epoch(1);
             side.step(&format!("{case}-stranger"), 3..=4, &request)
                 .await;
         } else {

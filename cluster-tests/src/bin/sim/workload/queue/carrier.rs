@@ -11,7 +11,7 @@ use crate::world::{Millis, now};
 
 /// Takes another node and a new member id whenever it dies or a call fails.
 pub async fn work(actor: &Actor, lock: Millis) {
-    for life in 0.. {
+    for life in 0..u64::MAX {
         let (node, worker) = (actor.rng.pick(&actor.nodes), new_worker(actor, life));
         note!("{} calls {node}", worker.member_id);
         let options = actor.client.options().clone();

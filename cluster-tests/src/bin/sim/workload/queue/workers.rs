@@ -230,7 +230,7 @@ impl Library<'_> {
 
 /// Takes a new member id whenever it dies or leaves.
 pub async fn make_calls(actor: &Actor, lock: Millis) {
-    for life in 0.. {
+    for life in 0..u64::MAX {
         let (worker, queues) = (new_worker(actor, life), actor.client.queues());
         Manual {
             actor,

@@ -6,7 +6,7 @@ use crate::consumer_groups::{
     Protocol, TopicSlots,
     classic::{ClassicJoin, ClassicLeave, ClassicMember, ClassicSync, Phase, consumer_protocol},
 };
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IteratorRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IteratorRandom};
 use std::collections::BTreeMap;
 
 /// Classic clients subscribe only to the first two, which are never deleted.
@@ -112,10 +112,7 @@ impl World {
         let names = &NAMES[..if kind == Kind::Consumer { 3 } else { 2 }];
         let count = self.draw.random_range(1..=names.len());
         let names = names.iter().map(|name| (*name).to_owned());
-        names
-            .choose_multiple(&mut self.draw, count)
-            .into_iter()
-            .collect()
+        names.sample(&mut self.draw, count).into_iter().collect()
     }
 
     fn start(&mut self, instance_id: String) {

@@ -627,7 +627,7 @@ async fn a_queue_keeps_to_its_topics_and_a_topic_can_refuse_dead_letters() {
     assert!(refused.unwrap_err().to_string().contains("foreign"));
     let mut wire = broker.connect().await;
     let mut session = Session::new("q", "m", id_of(&mut wire, "foreign").await);
-    let response = wire.call(2, &session.fetch(1, &[])).await.v1;
+    let response = wire.call(2, &session.fetch(1, &[])).await;
     assert_ne!(response.responses[0].partitions[0].error_code, 0);
 
     let direct =

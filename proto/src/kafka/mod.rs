@@ -18,8 +18,6 @@ mod pieces;
 mod render;
 pub mod requests;
 pub mod responses;
-pub mod share;
-pub mod share_offsets;
 mod stored;
 mod stream;
 mod verbatim;

@@ -3,13 +3,12 @@
 use bytes::Bytes;
 use imprint_proto::batch::{StampedBatch, user_headers};
 use imprint_proto::compaction::Rewriter;
-use imprint_proto::kafka::share_offsets::WithLags;
 use imprint_proto::kafka::{
     FetchedLimits, ImportOptions, RecordBatch, fetched_batches, render, requests, responses,
-    share::V2, verbatim,
+    verbatim,
 };
 use imprint_proto::limits::BatchLimits;
-use kafka_protocol::messages::{self, *};
+use kafka_protocol::messages::*;
 use kafka_protocol::protocol::{Decodable, Encodable, Request};
 use std::sync::LazyLock;
 
@@ -25,9 +24,6 @@ pub fn request(input: &[u8]) -> Option<Vec<u8>> {
     );
     let header = RequestHeader::decode(&mut bytes, header_version).ok()?;
     header.encode(&mut out, header_version).ok()?;
-    type ShareFetchRequest = V2<messages::ShareFetchRequest>;
-    type ShareAcknowledgeRequest = V2<messages::ShareAcknowledgeRequest>;
-    type DescribeShareGroupOffsetsRequest = WithLags<messages::DescribeShareGroupOffsetsRequest>;
     macro_rules! recode {
         ($($request:ident)*) => {$(
             if header.request_api_key == $request::KEY {
@@ -36,7 +32,6 @@ pub fn request(input: &[u8]) -> Option<Vec<u8>> {
             }
         )*};
     }
-    recode! { ShareFetchRequest ShareAcknowledgeRequest }
     recode! {
         ApiVersionsRequest MetadataRequest DescribeClusterRequest FindCoordinatorRequest ProduceRequest FetchRequest
         ListOffsetsRequest OffsetForLeaderEpochRequest InitProducerIdRequest JoinGroupRequest SyncGroupRequest
@@ -52,7 +47,7 @@ pub fn request(input: &[u8]) -> Option<Vec<u8>> {
         UpdateFeaturesRequest DescribeUserScramCredentialsRequest AlterUserScramCredentialsRequest
         DescribeClientQuotasRequest AlterClientQuotasRequest WriteTxnMarkersRequest ListConfigResourcesRequest
         ShareGroupHeartbeatRequest ShareGroupDescribeRequest DescribeShareGroupOffsetsRequest
-        AlterShareGroupOffsetsRequest DeleteShareGroupOffsetsRequest
+        AlterShareGroupOffsetsRequest DeleteShareGroupOffsetsRequest ShareFetchRequest ShareAcknowledgeRequest
     }
     Some(out)
 }

@@ -6,7 +6,6 @@ use crate::kafka::share_fetch::Session;
 use crate::kafka::{Wire, batch, fetch_request, produce_request, record};
 use bytes::Bytes;
 use futures_util::future::join_all;
-use imprint_proto::kafka::share_offsets::WithLags;
 use imprint_proto::v1::{
     AclResource::{self, Cluster, Group, Topic, TransactionalId},
     AclRight::{Admin, Create, Describe, Read, Write},
@@ -143,10 +142,10 @@ fn cases(key: ApiKey, version: i16, id: uuid::Uuid) -> Vec<Case> {
             (r.group_id, r.subscribed_topic_names) = (x(), Some(vec![x()]));
         }),
         ApiKey::ShareGroupDescribe => case!(ShareGroupDescribeRequest, [(Describe, Group)], |r| r.group_ids.push(x())),
-        ApiKey::DescribeShareGroupOffsets => vec![Case::new::<WithLags<m::DescribeShareGroupOffsetsRequest>>(version, &[(Describe, Group), (Describe, Topic)], |r| {
-            one(&mut r.v0.groups).group_id = x();
-            partition!(r.v0.groups[0].topics.insert(Vec::new()), topic_name, partitions);
-        })],
+        ApiKey::DescribeShareGroupOffsets => case!(DescribeShareGroupOffsetsRequest, [(Describe, Group), (Describe, Topic)], |r| {
+            one(&mut r.groups).group_id = x();
+            partition!(r.groups[0].topics.insert(Vec::new()), topic_name, partitions);
+        }),
         ApiKey::AlterShareGroupOffsets => case!(AlterShareGroupOffsetsRequest, [(Read, Group), (Read, Topic)], |r| {
             r.group_id = x();
             partition!(&mut r.topics, topic_name, partitions);

@@ -31,24 +31,24 @@ async fn a_member_id_gives_no_right_and_a_quota_holds_back_only_records() {
     set_quotas(&secured, &reader, 1).await;
     let mut wire = secured.kafka(1, &reader).await;
     let mut request = session.fetch(10, &[]);
-    request.v1.max_wait_ms = 20_000;
-    let response = wire.call(2, &request).await.v1;
+    request.max_wait_ms = 20_000;
+    let response = wire.call(2, &request).await;
     assert_eq!(delivered(&response.responses[0].partitions[0]).len(), 1);
     assert!(response.throttle_time_ms > 0);
 
     let (mut other, mut borrowed) = (secured.kafka(1, &stranger).await, session.clone());
-    let response = other.call(2, &borrowed.acknowledge(&[])).await.v1;
+    let response = other.call(2, &borrowed.acknowledge(&[])).await;
     assert_eq!(response.error_code, 122);
     borrowed.epoch = 0;
-    let response = other.call(2, &borrowed.fetch(10, &[])).await.v1;
+    let response = other.call(2, &borrowed.fetch(10, &[])).await;
     assert_eq!(response.responses[0].partitions[0].error_code, 29);
     borrowed.epoch = CLOSE;
     let request = borrowed.acknowledge(&[(0, 0, &[ACCEPT])]);
-    let response = other.call(2, &request).await.v1;
+    let response = other.call(2, &request).await;
     assert_eq!(response.responses[0].partitions[0].error_code, 29);
 
     let request = session.fetch(10, &[(0, 0, &[ACCEPT])]);
-    let response = wire.call(2, &request).await.v1;
+    let response = wire.call(2, &request).await;
     let answer = &response.responses[0].partitions[0];
     assert_eq!((answer.error_code, answer.acknowledge_error_code), (0, 0));
     assert!(delivered(answer).is_empty());

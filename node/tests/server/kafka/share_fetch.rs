@@ -9,7 +9,6 @@ mod waits;
 use super::{codecs::compressed, topic_ids::id_of, transactions::Producer, *};
 use imprint_client::{NewMessage, ProducerOptions};
 use imprint_corpus::eventually;
-use imprint_proto::kafka::share::V2;
 use kafka_protocol::messages::{
     GroupId, IncrementalAlterConfigsRequest, MetadataRequest, ShareAcknowledgeRequest,
     ShareFetchRequest,
@@ -25,8 +24,8 @@ pub const RELEASE: i8 = 2;
 pub const REJECT: i8 = 3;
 pub const RENEW: i8 = 4;
 pub const CLOSE: i32 = -1;
-/// In [`V2::added`] of a ShareFetch.
-pub const RECORD_LIMIT: u32 = 1 << 8;
+/// A `ShareAcquireMode`.
+pub const RECORD_LIMIT: i8 = 1;
 pub const EARLIEST: (&str, &str) = ("share.auto.offset.reset", "earliest");
 const INVALID_RECORD_STATE: i16 = 121;
 
@@ -59,7 +58,7 @@ impl Session {
     }
 
     /// It does not wait.
-    pub fn fetch(&mut self, max_records: i32, acks: Acks) -> V2<ShareFetchRequest> {
+    pub fn fetch(&mut self, max_records: i32, acks: Acks) -> ShareFetchRequest {
         let batches = acks.iter().map(|(first, last, types)| {
             fetch::AcknowledgementBatch::default()
                 .with_first_offset(*first)
@@ -71,18 +70,17 @@ impl Session {
         let topic = fetch::FetchTopic::default()
             .with_topic_id(self.topic)
             .with_partitions(vec![partition]);
-        let request = ShareFetchRequest::default()
+        ShareFetchRequest::default()
             .with_group_id(Some(GroupId(self.group.clone().into())))
             .with_member_id(Some(self.member.clone().into()))
             .with_share_session_epoch(self.next_epoch())
             .with_min_bytes(1)
             .with_max_records(max_records)
             .with_batch_size(max_records)
-            .with_topics(vec![topic]);
-        V2::new(request, 0)
+            .with_topics(vec![topic])
     }
 
-    pub fn acknowledge(&mut self, acks: Acks) -> V2<ShareAcknowledgeRequest> {
+    pub fn acknowledge(&mut self, acks: Acks) -> ShareAcknowledgeRequest {
         let batches = acks.iter().map(|(first, last, types)| {
             acknowledge::AcknowledgementBatch::default()
                 .with_first_offset(*first)
@@ -94,13 +92,12 @@ impl Session {
         let topic = acknowledge::AcknowledgeTopic::default()
             .with_topic_id(self.topic)
             .with_partitions(vec![partition]);
-        let request = ShareAcknowledgeRequest::default()
+        ShareAcknowledgeRequest::default()
             .with_group_id(Some(GroupId(self.group.clone().into())))
             .with_member_id(Some(self.member.clone().into()))
             .with_share_session_epoch(self.next_epoch())
-            .with_topics(vec![topic]);
-        let renews = acks.iter().any(|(.., types)| types.contains(&RENEW));
-        V2::new(request, renews.into())
+            .with_is_renew_ack(acks.iter().any(|(.., types)| types.contains(&RENEW)))
+            .with_topics(vec![topic])
     }
 
     pub fn forgotten(&self, index: i32) -> Vec<fetch::ForgottenTopic> {
@@ -147,18 +144,18 @@ impl Worker {
         Self { wire, session }
     }
 
-    async fn exchange(&mut self, request: &V2<ShareFetchRequest>) -> Vec<Shared> {
-        let response = self.wire.call(2, request).await.v1;
+    async fn exchange(&mut self, request: &ShareFetchRequest) -> Vec<Shared> {
+        let response = self.wire.call(2, request).await;
         assert_eq!(response.error_code, 0, "{response:?}");
         let topics = response.responses.into_iter();
         topics.flat_map(|topic| topic.partitions).collect()
     }
 
     /// Waits for records of partition 0.
-    async fn records(&mut self, max_records: i32, mode: u32) -> Vec<(Record, i16)> {
+    async fn records(&mut self, max_records: i32, mode: i8) -> Vec<(Record, i16)> {
         eventually!("records are acquired", {
             let mut request = self.session.fetch(max_records, &[]);
-            (request.added, request.v1.max_wait_ms) = (mode, 1000);
+            (request.share_acquire_mode, request.max_wait_ms) = (mode, 1000);
             let records = delivered(self.exchange(&request).await.first()?);
             (!records.is_empty()).then_some(records)
         })
@@ -171,7 +168,7 @@ impl Worker {
     }
 
     async fn acknowledge(&mut self, acks: Acks<'_>) -> i16 {
-        let response = self.wire.call(2, &self.session.acknowledge(acks)).await.v1;
+        let response = self.wire.call(2, &self.session.acknowledge(acks)).await;
         assert_eq!(response.error_code, 0, "{response:?}");
         assert_eq!(response.responses.is_empty(), acks.is_empty());
         let topic = response.responses.first();
@@ -250,7 +247,7 @@ async fn a_waiting_fetch_gets_new_records_and_those_of_ended_sessions() {
     for deliveries in 1..=4 {
         let mut next = Worker::new(&broker, 1, &format!("m{deliveries}")).await;
         let mut request = next.session.fetch(100, &[]);
-        request.v1.max_wait_ms = 20_000;
+        request.max_wait_ms = 20_000;
         next.wire.send(2, &request).await;
         match (deliveries, &mut holder) {
             (_, None) => assert_eq!(wire.produce("t", 0, filled(2)).await.0, 0),
@@ -261,7 +258,7 @@ async fn a_waiting_fetch_gets_new_records_and_those_of_ended_sessions() {
             }
             _ => drop(holder.take()),
         }
-        let response = next.wire.receive::<V2<ShareFetchRequest>>(2).await.v1;
+        let response = next.wire.receive::<ShareFetchRequest>(2).await;
         assert_eq!(response.acquisition_lock_timeout_ms, 30_000);
         let records = delivered(&response.responses[0].partitions[0]);
         assert_eq!(numbers(&records), each(0..2, deliveries));
@@ -276,8 +273,8 @@ async fn a_fetch_awaits_its_minimum_and_cuts_ranges_at_its_batch_size() {
     let mut worker = Worker::new(&broker, 1, "a").await;
     let mut fetch = async |max_wait_ms| {
         let mut request = worker.session.fetch(100, &[]);
-        (request.v1.min_bytes, request.v1.batch_size) = (6000, 3);
-        request.v1.max_wait_ms = max_wait_ms;
+        (request.min_bytes, request.batch_size) = (6000, 3);
+        request.max_wait_ms = max_wait_ms;
         let ranges = worker.exchange(&request).await.remove(0).acquired_records;
         Vec::from_iter(ranges.iter().map(|one| (one.first_offset, one.last_offset)))
     };
@@ -305,7 +302,7 @@ async fn a_session_remembers_its_partitions_and_a_new_one_keeps_the_locks() {
     let mut worker = Worker::new(&broker, 1, "a").await;
     let mut request = worker.session.fetch(100, &[]);
     let named = |index| fetch::FetchPartition::default().with_partition_index(index);
-    request.v1.topics[0].partitions = [0, 1, 2, 7].map(named).into();
+    request.topics[0].partitions = [0, 1, 2, 7].map(named).into();
     let summary = |answers: Vec<Shared>| {
         let one = |one: &Shared| (one.partition_index, one.error_code, delivered(one).len());
         answers.iter().map(one).collect::<Vec<_>>()
@@ -323,8 +320,8 @@ async fn a_session_remembers_its_partitions_and_a_new_one_keeps_the_locks() {
         );
         eventually!("the session's partitions deliver", {
             let mut request = worker.session.fetch(100, &[]);
-            request.v1.topics.clear();
-            request.v1.forgotten_topics_data = std::mem::take(&mut forgotten);
+            request.topics.clear();
+            request.forgotten_topics_data = std::mem::take(&mut forgotten);
             for (index, error, count) in summary(worker.exchange(&request).await) {
                 assert!(error == 0 && count > 0, "partition {index} has no news");
                 counts[index as usize] += count;
@@ -359,7 +356,7 @@ async fn fill_with_sessions(limit: (&'static str, &'static str), sessions: usize
     let mut refused = loop {
         let mut worker = Worker::new(&broker, 1, &format!("m{}", workers.len())).await;
         let request = worker.session.fetch(1, &[]);
-        match worker.wire.call(1, &request).await.v1.error_code {
+        match worker.wire.call(1, &request).await.error_code {
             0 => workers.push(worker),
             133 => break worker,
             other => panic!("error {other}"),
@@ -369,13 +366,13 @@ async fn fill_with_sessions(limit: (&'static str, &'static str), sessions: usize
     assert_eq!(workers.len(), sessions);
     let mut request = workers[0].session.fetch(1, &[]);
     let named = |index| fetch::FetchPartition::default().with_partition_index(index);
-    request.v1.topics[0].partitions = (0..8).map(named).collect();
+    request.topics[0].partitions = (0..8).map(named).collect();
     assert_eq!(workers[0].exchange(&request).await.len(), 7);
     workers.clear();
     eventually!("closed connections make room", {
         refused.session.epoch = 0;
         let request = refused.session.fetch(1, &[]);
-        eventually::check(refused.wire.call(1, &request).await.v1.error_code, |code| {
+        eventually::check(refused.wire.call(1, &request).await.error_code, |code| {
             *code == 0
         })
     })
@@ -468,7 +465,7 @@ async fn a_new_leader_is_named_and_releases_what_its_new_members_held() {
 
     lead(2).await;
     eventually!("the old leader names the new one", {
-        let response = a.wire.call(2, &a.session.fetch(1, &[])).await.v1;
+        let response = a.wire.call(2, &a.session.fetch(1, &[])).await;
         let answer = response.responses.first()?.partitions.first()?;
         let endpoint = response.node_endpoints.first()?;
         let hint = (answer.current_leader.leader_id, endpoint.node_id.0);

@@ -1,7 +1,8 @@
 //! The supported requests, and a check of their counts and lengths.
 //!
-//! `kafka-protocol` allocates an array by its claimed count, so a tiny request could abort the process. [`check`] walks a request
-//! first and allocates nothing. A request that passes has every element that it claims, and is safe to decode.
+//! `kafka-protocol` bounds an array's claimed count only by the bytes that remain, so a request could allocate about 100 times its
+//! size. [`check`] walks a request first and allocates nothing. A request that passes has every element that it claims, and is
+//! safe to decode.
 
 mod access;
 mod cluster;

@@ -4,10 +4,7 @@ use super::{Member, broker, topic};
 use crate::kafka::{Broker, Wire, batch, record};
 use imprint_client::{Position, SeekGroup};
 use imprint_corpus::eventually;
-use imprint_proto::{
-    kafka::share_offsets::WithLags,
-    v1::{self, group_service_client::GroupServiceClient},
-};
+use imprint_proto::v1::{self, group_service_client::GroupServiceClient};
 use kafka_protocol::{
     ResponseError::*,
     messages::{
@@ -119,13 +116,15 @@ async fn offsets(wire: &mut Wire) -> Vec<(i64, i64)> {
     let request =
         DescribeShareGroupOffsetsRequest::default().with_groups(vec![all.with_topics(None)]);
     let old = wire.call(0, &request).await;
-    let new = wire.call(1, &WithLags::new(request, Vec::new())).await;
-    assert_eq!((&old, old.groups[0].error_code), (&new.v0, 0));
-    let partitions = old.groups[0].topics.iter().flat_map(|one| &one.partitions);
-    partitions
-        .map(|one| one.start_offset)
-        .zip(new.lags)
-        .collect()
+    let mut new = wire.call(1, &request).await;
+    let topics = new.groups[0].topics.iter_mut();
+    // Version 0 lacks only the lag.
+    let offsets = topics
+        .flat_map(|one| &mut one.partitions)
+        .map(|one| (one.start_offset, std::mem::replace(&mut one.lag, -1)))
+        .collect();
+    assert_eq!((&old, old.groups[0].error_code), (&new, 0));
+    offsets
 }
 
 #[tokio::test]

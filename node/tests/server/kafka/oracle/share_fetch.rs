@@ -15,7 +15,6 @@ use crate::kafka::{
 };
 use bytes::Bytes;
 use imprint_corpus::eventually;
-use imprint_proto::kafka::share::V2;
 use kafka_protocol::messages::{
     CreatePartitionsRequest, ShareFetchRequest, ShareFetchResponse, ShareGroupHeartbeatRequest,
     create_partitions_request::{CreatePartitionsAssignment, CreatePartitionsTopic},
@@ -87,8 +86,8 @@ pub async fn run(side: &mut Side<'_>) {
     a.fetch_some(side, b).await;
     a.close(side, b).await;
     let mut request = b.session.fetch(ALL, &[]);
-    request.v1.topics[0].topic_id = Uuid::from_u128(7);
-    request.v1.forgotten_topics_data = b.session.forgotten(0);
+    request.topics[0].topic_id = Uuid::from_u128(7);
+    request.forgotten_topics_data = b.session.forgotten(0);
     b.fetch(side, "unknown-topic", request).await;
     Box::pin(grow(side)).await;
 }
@@ -101,7 +100,7 @@ async fn grow(side: &mut Side<'_>) {
     let heartbeat = join(side, &group, &topic).await;
     let mut member = Member::new(&group, "a", side.topic_id(&topic));
     let mut request = member.session.fetch(ALL, &[]);
-    request.v1.max_wait_ms = 1000;
+    request.max_wait_ms = 1000;
     member.fetch(side, "latest", request).await;
 
     let grown = CreatePartitionsTopic::default()
@@ -122,9 +121,9 @@ async fn grow(side: &mut Side<'_>) {
     .await;
     await_assignment(side, heartbeat, 2).await;
     let mut request = member.session.fetch(ALL, &[]);
-    request.v1.topics[0].partitions[0].partition_index = 1;
-    request.v1.forgotten_topics_data = member.session.forgotten(0);
-    request.v1.max_wait_ms = 20_000;
+    request.topics[0].partitions[0].partition_index = 1;
+    request.forgotten_topics_data = member.session.forgotten(0);
+    request.max_wait_ms = 20_000;
     member.fetch(side, "added-partition", request).await;
     assert_eq!(
         member.held.len(),
@@ -174,9 +173,10 @@ impl Member {
         }
     }
 
-    async fn fetch(&mut self, side: &mut Side<'_>, case: &str, request: V2<ShareFetchRequest>) {
-        let version = side.within(1..=2).max(1 + i16::from(request.added != 0));
-        let mut response = side.wire().await.call(version, &request).await.v1;
+    async fn fetch(&mut self, side: &mut Side<'_>, case: &str, request: ShareFetchRequest) {
+        let needs_v2 = request.share_acquire_mode != 0 || request.is_renew_ack;
+        let version = side.within(1..=2).max(1 + i16::from(needs_v2));
+        let mut response = side.wire().await.call(version, &request).await;
         let mut all = Vec::new();
         for partition in response
             .responses
@@ -204,13 +204,13 @@ impl Member {
 
     async fn fetch_waiting(&mut self, side: &mut Side<'_>, case: &str) {
         let mut request = self.session.fetch(ALL, &[]);
-        request.v1.max_wait_ms = 20_000;
+        request.max_wait_ms = 20_000;
         self.fetch(side, case, request).await;
     }
 
     async fn acknowledge(&mut self, side: &mut Side<'_>, case: &str, acks: Acks<'_>) {
         let request = self.session.acknowledge(acks);
-        let first = if request.is_renew_ack() { 2 } else { 1 };
+        let first = if request.is_renew_ack { 2 } else { 1 };
         side.step(case, first..=2, &request).await;
     }
 
@@ -236,9 +236,9 @@ impl Member {
             ("records", side.within(1..6), RECORD_LIMIT),
         ]);
         let mut request = self.session.fetch(max_records, acks.as_slice());
-        request.added = mode;
+        request.share_acquire_mode = mode;
         if acks.is_none() && side.one_in(2) {
-            request.v1.topics.clear();
+            request.topics.clear();
         }
         self.fetch(side, case, request).await;
     }
@@ -264,7 +264,7 @@ impl Member {
             return self.acknowledge(side, "renew", acks).await;
         }
         let mut request = self.session.fetch(0, acks);
-        (request.added, request.v1.min_bytes, request.v1.max_bytes) = (1, 0, 0);
+        (request.is_renew_ack, request.min_bytes, request.max_bytes) = (true, 0, 0);
         self.fetch(side, "renew", request).await;
     }
 
@@ -291,11 +291,11 @@ impl Member {
     async fn change_partitions(&mut self, side: &mut Side<'_>) {
         let (case, index) = side.pick(&[("unknown-partition", 7), ("known", 0)]);
         let mut request = self.session.fetch(ALL, &[]);
-        request.v1.topics[0].partitions[0].partition_index = index;
+        request.topics[0].partitions[0].partition_index = index;
         self.fetch(side, case, request).await;
         let mut request = self.session.fetch(ALL, &[]);
-        request.v1.topics.clear();
-        request.v1.forgotten_topics_data = self.session.forgotten(index);
+        request.topics.clear();
+        request.forgotten_topics_data = self.session.forgotten(index);
         self.fetch(side, "forget", request).await;
         let request = self.session.fetch(ALL, &[]);
         self.fetch(side, "add", request).await;
@@ -331,7 +331,7 @@ impl Member {
             return;
         }
         let mut request = session.fetch(ALL, acks);
-        request.added = (case == "renew-and-fetch").into();
+        request.is_renew_ack = case == "renew-and-fetch";
         self.fetch(side, case, request).await;
     }
 
@@ -344,11 +344,11 @@ impl Member {
             self.acknowledge(side, "close", &[]).await;
         } else {
             let mut request = self.session.fetch(0, &[]);
-            request.v1.topics.clear();
+            request.topics.clear();
             self.fetch(side, "close", request).await;
         }
         let mut request = other.session.fetch(ALL, &[]);
-        request.v1.max_wait_ms = 2000;
+        request.max_wait_ms = 2000;
         other.fetch(side, "after-close", request).await;
     }
 }

@@ -19,7 +19,7 @@ async fn member(broker: &Broker, node: i32, topic: &str, software: &'static str)
 
 async fn fetch_nothing(worker: &mut Worker, max_wait_ms: i32) -> bool {
     let mut request = worker.session.fetch(1, &[]);
-    request.v1.max_wait_ms = max_wait_ms;
+    request.max_wait_ms = max_wait_ms;
     let answers = worker.exchange(&request).await;
     (answers.iter()).all(|one| one.error_code == 0 && one.acquired_records.is_empty())
 }

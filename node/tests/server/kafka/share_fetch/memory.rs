@@ -37,8 +37,8 @@ async fn assert_half_stays_free(groups: i32) {
     for offset in 0..3 {
         for (partition, worker) in (0..).zip(&mut workers) {
             let mut request = worker.session.fetch(1, &[]);
-            request.v1.topics[0].partitions[0].partition_index = partition;
-            (request.added, request.v1.max_wait_ms) = (RECORD_LIMIT, 20_000);
+            request.topics[0].partitions[0].partition_index = partition;
+            (request.share_acquire_mode, request.max_wait_ms) = (RECORD_LIMIT, 20_000);
             let records = delivered(&worker.exchange(&request).await[0]);
             assert_eq!(numbers(&records), [(offset, 1)]);
             // A response holds its share until after it is sent, but not until the next one.

@@ -17,7 +17,7 @@ fn value(index: usize) -> Vec<u8> {
 async fn sent(worker: &mut Worker, max_records: usize) -> (Vec<Record>, Bytes) {
     eventually!("records are acquired", {
         let mut request = worker.session.fetch(max_records as i32, &[]);
-        (request.added, request.v1.max_wait_ms) = (RECORD_LIMIT, 1000);
+        (request.share_acquire_mode, request.max_wait_ms) = (RECORD_LIMIT, 1000);
         let bytes = worker.exchange(&request).await.pop()?.records?;
         let mut records = records_in(&PartitionData::default().with_records(Some(bytes.clone())));
         // The decoder counts on from the -1 of a batch without a producer.

@@ -4,7 +4,6 @@ mod member;
 
 use futures_util::future::join_all;
 use imprint_cluster_tests::kafka_batches;
-use imprint_proto::kafka::share::V2;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
@@ -233,18 +232,14 @@ impl Prober<'_> {
             .with_batch_size(10)
             .with_topics(vec![topic]);
         let fetched = self
-            .ask_leader(&V2::new(fetch, 0), |one| {
-                let mut partitions = one.v1.responses.iter().flat_map(|topic| &topic.partitions);
+            .ask_leader(&fetch, |one| {
+                let mut partitions = one.responses.iter().flat_map(|topic| &topic.partitions);
                 partitions
                     .next()
-                    .map_or(one.v1.error_code, |first| first.error_code)
+                    .map_or(one.error_code, |first| first.error_code)
             })
             .await?;
-        let partitions = fetched
-            .v1
-            .responses
-            .iter()
-            .flat_map(|topic| &topic.partitions);
+        let partitions = fetched.responses.iter().flat_map(|topic| &topic.partitions);
         let acquired = partitions.flat_map(|partition| &partition.acquired_records);
         let accepts = Vec::from_iter(acquired.map(|range| {
             AcknowledgementBatch::default()
@@ -264,11 +259,11 @@ impl Prober<'_> {
             .with_member_id(member)
             .with_share_session_epoch(-1)
             .with_topics(vec![topic]);
-        self.ask_leader(&V2::new(close, 0), |one| {
-            let mut partitions = one.v1.responses.iter().flat_map(|topic| &topic.partitions);
+        self.ask_leader(&close, |one| {
+            let mut partitions = one.responses.iter().flat_map(|topic| &topic.partitions);
             partitions
                 .next()
-                .map_or(one.v1.error_code, |first| first.error_code)
+                .map_or(one.error_code, |first| first.error_code)
         })
         .await
         .map(drop)

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use imprint_cluster_tests::deliveries::{Action, Answer};
 use imprint_cluster_tests::kafka_batches;
-use imprint_proto::kafka::share::V2;
 use kafka_protocol::ResponseError::{self, *};
 use kafka_protocol::messages::share_acknowledge_request::{
     self, AcknowledgePartition, AcknowledgeTopic,
@@ -30,8 +29,8 @@ use crate::world::{Host, Millis, now};
 // Epochs with a meaning of their own, of a member and of a session.
 const OPEN: i32 = 0;
 const CLOSE: i32 = -1;
-/// `ShareAcquireMode` in the bytes that version 2 adds.
-const RECORD_LIMIT: u32 = 1 << 8;
+/// A `ShareAcquireMode`.
+const RECORD_LIMIT: i8 = 1;
 
 /// The acknowledgements of one request.
 #[derive(Default)]
@@ -238,10 +237,10 @@ impl Session<'_, '_> {
             .with_max_bytes(actor.rng.pick(&[1, 20_000, 1 << 20]))
             .with_max_records(records)
             .with_batch_size(records)
+            .with_share_acquire_mode(actor.rng.pick(&[0, RECORD_LIMIT]))
             .with_topics(vec![topic]);
-        let request = V2::new(request, actor.rng.pick(&[0, RECORD_LIMIT]));
         let connections = &mut self.member.client.connections;
-        let response = connections.call(self.leader, &request).await?.v1;
+        let response = connections.call(self.leader, &request).await?;
         self.check("ShareFetch", response.error_code)?;
         let mut answers = response.responses.iter().flat_map(|one| &one.partitions);
         let Some(data) = answers.next() else {
@@ -297,11 +296,10 @@ impl Session<'_, '_> {
             .with_group_id(Some(GroupId(text(GROUP))))
             .with_member_id(Some(text(&self.member.id)))
             .with_share_session_epoch(self.next_epoch())
+            .with_is_renew_ack(acks.actions.values().any(|one| *one == Action::Renew))
             .with_topics(vec![topic]);
-        let renews = acks.actions.values().any(|one| *one == Action::Renew);
-        let request = V2::new(request, renews.into());
         let connections = &mut self.member.client.connections;
-        let response = connections.call(self.leader, &request).await?.v1;
+        let response = connections.call(self.leader, &request).await?;
         self.check("ShareAcknowledge", response.error_code)?;
         let mut answers = response.responses.iter().flat_map(|one| &one.partitions);
         if let Some(data) = answers.next() {

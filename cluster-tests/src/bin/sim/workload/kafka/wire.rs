@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use imprint_proto::kafka::share::V2;
 use imprint_raft::seams::{BoxStream, Net};
 use kafka_protocol::messages::{self, RequestHeader, ResponseHeader};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request};
@@ -56,19 +55,11 @@ versions! {
     OffsetFetchRequest: 7,
     OffsetForLeaderEpochRequest: 4,
     ProduceRequest: 9 or 12,
+    ShareAcknowledgeRequest: 2,
+    ShareFetchRequest: 2,
     ShareGroupHeartbeatRequest: 1,
     SyncGroupRequest: 5,
     TxnOffsetCommitRequest: 3 or 5,
-}
-
-impl Api for V2<messages::ShareFetchRequest> {
-    const VERSION: i16 = 2;
-    const NAME: &str = "ShareFetchRequest";
-}
-
-impl Api for V2<messages::ShareAcknowledgeRequest> {
-    const VERSION: i16 = 2;
-    const NAME: &str = "ShareAcknowledgeRequest";
 }
 
 struct Connection {

@@ -1,8 +1,6 @@
 //! Counts each response by its first error code.
 
 use crate::{clients::Event, failure::Reason, listener::kafka::Call};
-use imprint_proto::kafka::share::V2;
-use imprint_proto::kafka::share_offsets::WithLags;
 use kafka_protocol::{ResponseError, messages::*};
 use tokio::time::Instant;
 
@@ -34,12 +32,6 @@ pub(super) trait Outcome {
     fn first_error(&self) -> Option<ResponseError>;
 }
 
-impl<R: Outcome> Outcome for V2<R> {
-    fn first_error(&self) -> Option<ResponseError> {
-        self.v1.first_error()
-    }
-}
-
 /// Follows a path of lists, separated by `/`, to an error code.
 macro_rules! first_error {
     ($value:expr, $code:ident) => {
@@ -58,12 +50,6 @@ macro_rules! outcomes {
             }
         }
     )*};
-}
-
-impl<M: Outcome> Outcome for WithLags<M> {
-    fn first_error(&self) -> Option<ResponseError> {
-        self.v0.first_error()
-    }
 }
 
 outcomes! {

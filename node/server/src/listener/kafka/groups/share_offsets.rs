@@ -17,7 +17,6 @@ use crate::{
     support::btree,
 };
 use imprint_node_core::{Found, queues::QueueDetail};
-use imprint_proto::kafka::share_offsets::WithLags;
 use kafka_protocol::messages::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, DeleteShareGroupOffsetsRequest,
     DeleteShareGroupOffsetsResponse, DescribeShareGroupOffsetsRequest,
@@ -45,29 +44,28 @@ const NONE: i8 = -1;
 
 pub(crate) async fn describe(
     call: &Call,
-    request: WithLags<DescribeShareGroupOffsetsRequest>,
-) -> WithLags<DescribeShareGroupOffsetsResponse> {
+    request: DescribeShareGroupOffsetsRequest,
+) -> DescribeShareGroupOffsetsResponse {
     let (context, mut seen) = (call.context(), BTreeSet::new());
-    let mut response = WithLags::<DescribeShareGroupOffsetsResponse>::default();
-    for wanted in request.v0.groups {
+    let mut response = DescribeShareGroupOffsetsResponse::default();
+    for wanted in request.groups {
         if !seen.insert(wanted.group_id.clone()) {
             continue;
         }
         let group = DescribedGroup::default().with_group_id(wanted.group_id.clone());
-        let topics = describe_group(call, wanted, &mut response.lags, &context).await;
+        let topics = describe_group(call, wanted, &context).await;
         let (code, message) = outcome(&topics, error_code);
         let group = group.with_error_code(code).with_error_message(message);
         let group = group.with_topics(topics.unwrap_or_default());
-        response.v0.groups.push(group);
+        response.groups.push(group);
     }
     response
 }
 
-/// Adds a lag for each partition that it returns. As in Kafka, a group or a partition that does not exist has no offset.
+/// As in Kafka, a group or a partition that does not exist has no offset.
 async fn describe_group(
     call: &Call,
     request: WantedGroup,
-    lags: &mut Vec<i64>,
     context: &CallContext,
 ) -> Result<Vec<DescribedTopic>, Failure> {
     let queues = Box::pin(call.core.queues.describe_queues(
@@ -100,7 +98,6 @@ async fn describe_group(
         let partitions = indexes.into_iter().map(|index| {
             let queue = queues.get(&(name, index)).filter(|_| topic.is_ok());
             let signed = |number: Option<u64>| number.map_or(NONE.into(), u64::cast_signed);
-            lags.push(signed(queue.and_then(|queue| queue.backlog)));
             let claimed = queue
                 .filter(|queue| queue.term > 0)
                 .zip(topic.clone().ok().flatten());
@@ -112,6 +109,7 @@ async fn describe_group(
                 .with_partition_index(index)
                 .with_start_offset(signed(queue.map(|queue| queue.start_offset)))
                 .with_leader_epoch(epoch)
+                .with_lag(signed(queue.and_then(|queue| queue.backlog)))
                 .with_error_code(code)
                 .with_error_message(message.clone())
         });

@@ -27,7 +27,6 @@ use crate::{
 use acks::Parser;
 use exchange::{Answer, Answers, Wanted, exchange};
 use imprint_node_core::access::Direction;
-use imprint_proto::kafka::share::V2;
 use kafka_protocol::{
     ResponseError,
     messages::{
@@ -82,10 +81,7 @@ impl From<&Failure> for Refusal {
     }
 }
 
-pub(super) async fn fetch(
-    call: &Call,
-    request: V2<ShareFetchRequest>,
-) -> Fetched<ShareFetchResponse> {
+pub(super) async fn fetch(call: &Call, request: ShareFetchRequest) -> Fetched<ShareFetchResponse> {
     let (mut response, mut records) = (ShareFetchResponse::default(), Vec::new());
     let mut hints = Hints::default();
     let answers = try_fetch(call, &request).await.unwrap_or_else(|refusal| {
@@ -120,12 +116,12 @@ pub(super) async fn fetch(
     Fetched { response, records }
 }
 
-async fn try_fetch(call: &Call, request: &V2<ShareFetchRequest>) -> Result<Answers, Refusal> {
-    let (v1, epoch) = (&request.v1, request.v1.share_session_epoch);
-    let member = member(call, &v1.group_id, &v1.member_id)?;
+async fn try_fetch(call: &Call, request: &ShareFetchRequest) -> Result<Answers, Refusal> {
+    let epoch = request.share_session_epoch;
+    let member = member(call, &request.group_id, &request.member_id)?;
     let wanted = wanted(request)?.filter(|_| epoch != CLOSE);
-    let (mut acks, mut named) = (Parser::new(request.is_renew_ack()), Vec::new());
-    for topic in &v1.topics {
+    let (mut acks, mut named) = (Parser::new(request.is_renew_ack), Vec::new());
+    for topic in &request.topics {
         for partition in &topic.partitions {
             let id = (topic.topic_id, partition.partition_index);
             named.push(id);
@@ -139,7 +135,7 @@ async fn try_fetch(call: &Call, request: &V2<ShareFetchRequest>) -> Result<Answe
         let message = "the request that opens a session can't acknowledge";
         return Err(Refusal::invalid(message.into()));
     }
-    let forgotten = v1.forgotten_topics_data.iter().flat_map(|topic| {
+    let forgotten = request.forgotten_topics_data.iter().flat_map(|topic| {
         let indexes = topic.partitions.iter();
         indexes.map(|index| (topic.topic_id, *index))
     });
@@ -148,7 +144,7 @@ async fn try_fetch(call: &Call, request: &V2<ShareFetchRequest>) -> Result<Answe
     let is_futile = wanted.is_none() && epoch != CLOSE && acks.parsed.is_empty();
     if is_futile || matches!(begun, Err(ResponseError::ShareSessionLimitReached)) {
         // Clients repeat such a request at once.
-        exchange::pause(millis(v1.max_wait_ms)).await;
+        exchange::pause(millis(request.max_wait_ms)).await;
     }
     let in_session = begun?;
     let answers = exchange(call, &member, acks.parsed, wanted, &in_session).await;
@@ -159,15 +155,19 @@ async fn try_fetch(call: &Call, request: &V2<ShareFetchRequest>) -> Result<Answe
 }
 
 /// `None` if the request only acknowledges.
-fn wanted(request: &V2<ShareFetchRequest>) -> Result<Option<Wanted>, Refusal> {
-    let v1 = &request.v1;
-    let limits = [v1.max_bytes, v1.min_bytes, v1.max_records, v1.max_wait_ms];
-    if request.is_renew_ack() && limits != [0; 4] {
+fn wanted(request: &ShareFetchRequest) -> Result<Option<Wanted>, Refusal> {
+    let limits = [
+        request.max_bytes,
+        request.min_bytes,
+        request.max_records,
+        request.max_wait_ms,
+    ];
+    if request.is_renew_ack && limits != [0; 4] {
         return Err(Refusal::invalid(format!(
             "MaxBytes, MinBytes, MaxRecords and MaxWaitMs are {limits:?}, and must be 0 with IsRenewAck"
         )));
     }
-    let whole_batches = match request.acquire_mode() {
+    let whole_batches = match request.share_acquire_mode {
         0 => true,
         1 => false,
         mode => {
@@ -175,20 +175,22 @@ fn wanted(request: &V2<ShareFetchRequest>) -> Result<Option<Wanted>, Refusal> {
             return Err(Refusal::invalid(message));
         }
     };
-    Ok((v1.max_records > 0 && v1.max_bytes > 0).then(|| Wanted {
-        max_records: v1.max_records as u32,
-        min_bytes: v1.min_bytes.try_into().unwrap_or(0),
-        max_bytes: v1.max_bytes as usize,
-        max_wait: millis(v1.max_wait_ms),
-        whole_batches,
-        batch_size: v1.batch_size.try_into().ok().filter(|_| whole_batches),
-    }))
+    Ok(
+        (request.max_records > 0 && request.max_bytes > 0).then(|| Wanted {
+            max_records: request.max_records as u32,
+            min_bytes: request.min_bytes.try_into().unwrap_or(0),
+            max_bytes: request.max_bytes as usize,
+            max_wait: millis(request.max_wait_ms),
+            whole_batches,
+            batch_size: request.batch_size.try_into().ok().filter(|_| whole_batches),
+        }),
+    )
 }
 
 pub(super) async fn acknowledge(
     call: &Call,
-    request: V2<ShareAcknowledgeRequest>,
-) -> V2<ShareAcknowledgeResponse> {
+    request: ShareAcknowledgeRequest,
+) -> ShareAcknowledgeResponse {
     let (mut response, mut hints) = (ShareAcknowledgeResponse::default(), Hints::default());
     let answers = try_acknowledge(call, &request).await;
     let answers = answers.unwrap_or_else(|refusal| {
@@ -213,18 +215,18 @@ pub(super) async fn acknowledge(
         .brokers()
         .map(|broker| endpoint!(acknowledged::NodeEndpoint, node_id, broker));
     response.node_endpoints = endpoints.collect();
-    V2::new(response, answers.lock.as_millis() as u32)
+    response.with_acquisition_lock_timeout_ms(answers.lock.as_millis() as i32)
 }
 
 async fn try_acknowledge(
     call: &Call,
-    request: &V2<ShareAcknowledgeRequest>,
+    request: &ShareAcknowledgeRequest,
 ) -> Result<Answers, Refusal> {
-    let (v1, sessions) = (&request.v1, &call.server().share_sessions);
-    let member = member(call, &v1.group_id, &v1.member_id)?;
-    sessions.begin_acknowledge(&member, v1.share_session_epoch)?;
-    let mut acks = Parser::new(request.is_renew_ack());
-    for topic in &v1.topics {
+    let sessions = &call.server().share_sessions;
+    let member = member(call, &request.group_id, &request.member_id)?;
+    sessions.begin_acknowledge(&member, request.share_session_epoch)?;
+    let mut acks = Parser::new(request.is_renew_ack);
+    for topic in &request.topics {
         for partition in &topic.partitions {
             let id = (topic.topic_id, partition.partition_index);
             acks.parsed.entry(id).or_insert(Ok(Vec::new()));
@@ -240,7 +242,7 @@ async fn try_acknowledge(
         acks.parsed.clear();
     }
     let answers = exchange(call, &member, acks.parsed, None, &[]).await;
-    if v1.share_session_epoch == CLOSE {
+    if request.share_session_epoch == CLOSE {
         sessions.close(&call.core, &member).await;
     }
     answers

@@ -8,7 +8,6 @@ use super::super::{
     side::Side,
 };
 use crate::kafka::{batch, produce_request};
-use imprint_proto::kafka::share_offsets::WithLags;
 use kafka_protocol::messages::{
     alter_share_group_offsets_request::{
         AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
@@ -213,8 +212,7 @@ impl Group {
             .with_group_id(text(&self.name))
             .with_topics(topics);
         let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![group]);
-        side.step(case, 0..=1, &WithLags::new(request, Vec::new()))
-            .await;
+        side.step(case, 0..=1, &request).await;
     }
 
     async fn use_as_consumer_group(&self, side: &mut Side<'_>) {

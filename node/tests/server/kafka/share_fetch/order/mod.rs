@@ -208,7 +208,7 @@ impl Member {
             return Some(reply.messages.iter().map(name).collect());
         };
         let mut request = consumer.session.fetch(MAX_MESSAGES as i32, &[]);
-        request.v1.max_wait_ms = max_wait_ms as i32;
+        request.max_wait_ms = max_wait_ms as i32;
         let answers = consumer.exchange(&request).await;
         let name = |(record, count): (Record, i16)| {
             delivery(record.offset as u64, &record.value.unwrap(), count as u32)

@@ -98,8 +98,6 @@ pub(crate) struct Wal {
     files: [Mutex<WalFile>; 2],
     /// Set by each file's first checkpoint. Until then it has no writes, so nobody needs to wait while it gets its size.
     is_created: [AtomicBool; 2],
-    /// Held during a first checkpoint. One file at a time is ready in half the time.
-    creation: Mutex<()>,
     /// A file's size before this start, and the Raft groups that the node had at the start.
     earlier: OnceLock<(u64, usize)>,
     /// The Raft groups that the next erasure covers.
@@ -136,7 +134,6 @@ impl Wal {
             queue: Mutex::default(),
             files: FILE_NAMES.map(|name| Mutex::new(WalFile::new(dir.join(name)))),
             is_created: Default::default(),
-            creation: Mutex::default(),
             earlier: OnceLock::new(),
             to_erase: Mutex::default(),
         })
@@ -340,12 +337,10 @@ impl Wal {
 
     /// Checkpoints a file that is full, or creates it. A failure is reported to `Io::fatal`.
     fn make_room(&self, index: usize) {
-        let is_created = &self.is_created[index];
-        let _one_creation = (!is_created.load(Ordering::SeqCst)).then(|| self.creation.lock());
         let mut file = self.files[index].lock();
         let emptied = self.empty(&mut file);
         // Before the file is unlocked, and so before its first write.
-        is_created.store(true, Ordering::SeqCst);
+        self.is_created[index].store(true, Ordering::SeqCst);
         if let Err(error) = emptied {
             self.fail(file, &error);
         }

@@ -107,6 +107,11 @@ impl ClientError {
                 let (code, message) = (Code::Unavailable, HTTP_PORT.to_owned());
                 ClientError::local(code, UNREACHABLE, message, Outcome::NotSent, server)
             }
+            // tonic drops the server's status if a reply was cut short, as it is for a slow reader.
+            None if status.code() == Code::Internal && status.message() == CUT_SHORT => {
+                let (code, message) = (Code::Unavailable, "the reply was cut short".to_owned());
+                ClientError::local(code, CONNECTION_LOST, message, Outcome::Unknown, server)
+            }
             None => ClientError::from_server(status, server),
         }
     }
@@ -316,6 +321,8 @@ fn outcome_of(code: Code, reason: Option<&str>) -> Outcome {
         _ => Outcome::Refused,
     }
 }
+
+const CUT_SHORT: &str = "Unexpected EOF decoding stream.";
 
 /// Whether a web server replied with its "not found" page. tonic reports the HTTP status only in its message.
 fn is_http_not_found(status: &Status) -> bool {

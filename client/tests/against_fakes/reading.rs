@@ -48,10 +48,11 @@ async fn a_subscription_catches_up_and_follows_without_a_gap_though_it_breaks() 
     produce(&client, 20).await;
     let stopping = refusal(Code::Unavailable, "SHUTTING_DOWN");
     let slow = refusal(Code::Aborted, "SLOW_CONSUMER");
+    let cut = tonic::Status::internal("Unexpected EOF decoding stream.");
     {
         let subscriptions = &mut log.lock().unwrap().subscriptions;
         subscriptions.known = true;
-        subscriptions.ends = vec![(3, stopping.clone()), (0, stopping), (7, slow)];
+        subscriptions.ends = vec![(3, stopping.clone()), (0, stopping), (7, slow), (2, cut)];
     }
     let options = ConsumerOptions {
         from: Position::Offset(2),
@@ -67,7 +68,7 @@ async fn a_subscription_catches_up_and_follows_without_a_gap_though_it_breaks() 
         }
     }
     assert_eq!(read, (2..30).collect::<Vec<_>>());
-    assert_eq!(log.lock().unwrap().subscriptions.opened, 4);
+    assert_eq!(log.lock().unwrap().subscriptions.opened, 5);
 }
 
 #[tokio::test]

@@ -160,7 +160,7 @@ reasons! {
     GroupLimit = 54, "GROUP_LIMIT", ResourceExhausted, No;
     /// The topic is internal: clients cannot create, change or write to it.
     InternalTopic = 55, "INTERNAL_TOPIC", FailedPrecondition, No;
-    /// The client did not read its stream for `limits.slow_reader`, or a tenth of that if memory was short. Resume from the last `next_offset`.
+    /// The client did not read its stream for `limits.slow_reader`, or a tenth of that if memory was short. In the middle of a reply, a gRPC library may report Internal instead. Resume from the last `next_offset`.
     SlowConsumer = 61, "SLOW_CONSUMER", Aborted, Safe;
 }
 

@@ -5,7 +5,7 @@
 //! the connection holds of an answer is a few frames; the rest is here, where it can be dropped.
 //!
 //! It is dropped when the client has taken nothing for [too long](time_is_up). The stream then ends with SLOW_CONSUMER, maybe in the
-//! middle of a message; a client that comes back to it reads that, once it has taken what was on its way.
+//! middle of a message. A client that comes back to it first takes what was on its way, and then reads that status or reports the cut.
 //!
 //! Large pieces are lent to the connection instead of copied. A lent frame keeps its whole read buffer alive and can't be taken
 //! back, so loans have a budget of their own. While stalled clients hold all of it, frames are copied.

@@ -309,7 +309,8 @@ impl Cluster {
     pub fn compile_preload(&self, name: &str) -> String {
         let library = format!("{}/{name}.so", self.dir().display());
         let compiled = Command::new("cc")
-            .args(["-O1", "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC"])
+            .args(["-std=c23", "-O1", "-Wall", "-Wextra", "-Werror"])
+            .args(["-shared", "-fPIC"])
             .arg(format!("{}/preload/{name}.c", env!("CARGO_MANIFEST_DIR")))
             .args(["-ldl", "-o", &library])
             .status();

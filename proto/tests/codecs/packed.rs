@@ -288,8 +288,9 @@ fn what_some_consumers_would_misread_stays_plain() {
         ("snappy version", 2, xerial),
         ("linked lz4", 3, linked.finish().unwrap()),
         ("trailing byte", 3, [&lz4[..], &[0]].concat()),
-        ("no end mark", 3, lz4[..lz4.len() - 4].to_vec()),
     ];
+    let no_end_mark = pack(&batch_of(&records, 3, lz4[..lz4.len() - 4].to_vec()));
+    assert!(matches!(no_end_mark, Err(RecordError::Decompression(_))));
     let expected = store(&batch(&records, Codec::None), &options());
     for (name, attributes, bytes) in cases {
         assert_eq!(

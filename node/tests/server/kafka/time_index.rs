@@ -95,10 +95,10 @@ async fn a_search_after_a_restart_reads_one_block_and_is_right_after_a_trim() {
             .flatten()
             .map(|entry| entry.path())
     };
-    eventually!("each sealed segment has its index", {
+    eventually!("each segment has its index", {
         let files = list(groups.clone()).flat_map(list);
         let indexes = files.filter(|path| path.extension().is_some_and(|end| end == "idx"));
-        eventually::check(indexes.count(), |count| *count == 11)
+        eventually::check(indexes.count(), |count| *count == 12)
     })
     .await;
     drop(wire);

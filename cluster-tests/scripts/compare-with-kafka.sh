@@ -91,7 +91,7 @@ use_kafka() {
 }
 
 use_nats() {
-  local version=v2.15.3
+  local version=v2.15.4
   local dir=$CACHE/nats-server-$version
   [[ -x $dir/nats-server ]] || GOBIN=$dir quietly go install "github.com/nats-io/nats-server/v2@$version"
   flags+=(-nats "$dir/nats-server")

@@ -10,7 +10,7 @@ trap 'rm -rf "$scratch"' EXIT
 
 cd "$ROOT/cluster-tests/kafka/java"
 dir=$(installed java)
-javac -proc:none -encoding UTF-8 -Xlint:all,-path -Werror -cp "$dir/jars/*" -d "$scratch" ./*.java ../../apache-kafka/*.java
+javac -Xlint:all,-path -Werror -cp "$dir/jars/*" -d "$scratch" ./*.java ../../apache-kafka/*.java
 
 cd ../python
 dir=$(installed python)
@@ -29,4 +29,4 @@ done
 dir=$(installed node)
 cd "$dir"
 node_modules/.bin/biome check --error-on-warnings --indent-style=space --line-width=120 ./*.js
-node_modules/.bin/tsc --allowJs --checkJs --strict --noEmit --skipLibCheck --module nodenext --target es2022 ./*.js
+node_modules/.bin/tsc --allowJs --checkJs --strict --noEmit --skipLibCheck --module nodenext --target esnext --types node ./*.js

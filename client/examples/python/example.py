@@ -6,7 +6,6 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import TypeVar
 
 import grpc
 
@@ -18,10 +17,8 @@ ATTEMPT_SECONDS = 5
 DEADLINE_SECONDS = 30
 TRANSIENT = {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.RESOURCE_EXHAUSTED}
 
-Reply = TypeVar("Reply")
 
-
-def retry(call: Callable[[], Reply]) -> Reply:
+def retry[Reply](call: Callable[[], Reply]) -> Reply:
     """Repeats a read or an idempotent write until it succeeds, fails permanently or runs out of time."""
     deadline = time.monotonic() + DEADLINE_SECONDS
     backoff = 0.025

@@ -10,11 +10,11 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#define NEXT(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
+#define NEXT(name) ((typeof(&name))dlsym(RTLD_NEXT, #name))
 
 static void hang_if_named(const char *path) {
   for (;;) {
-    char text[256] = {0};
+    char text[256] = {};
     int file = NEXT(open64)(getenv("HANGS_FILE"), O_RDONLY | O_CLOEXEC);
     if (file < 0) return;
     ssize_t length = read(file, text, sizeof text - 1);

@@ -1,8 +1,5 @@
 // Makes a process skip its syncs: the positive control of the power cut tests.
 
-int fsync(int file) {
-  (void)file;
-  return 0;
-}
+int fsync(int) { return 0; }
 
 int fdatasync(int file) { return fsync(file); }

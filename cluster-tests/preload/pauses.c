@@ -39,26 +39,23 @@ static void pause_thread(char cause) {
   errno = saved;
 }
 
-static void on_timer(int number) {
-  (void)number;
-  pause_thread('t');
-}
+static void on_timer(int) { pause_thread('t'); }
 
 static void before_call(void) {
   if (tally >= 0 && draw() % 4 == 0) pause_thread('f');
 }
 
-__attribute__((constructor)) static void begin(void) {
+[[gnu::constructor]] static void begin(void) {
   const char *seed = getenv("PAUSES_SEED"), *file = getenv("PAUSES_FILE");
   if (!seed || !file) abort();
-  state = strtoull(seed, NULL, 10);
+  state = strtoull(seed, nullptr, 10);
   tally = open(file, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0644);
   struct sigaction action = {.sa_handler = on_timer, .sa_flags = SA_RESTART};
   struct itimerval timer = {.it_interval.tv_usec = 10000, .it_value.tv_usec = 10000};
-  if (tally < 0 || sigaction(SIGPROF, &action, NULL) != 0 || setitimer(ITIMER_PROF, &timer, NULL) != 0) abort();
+  if (tally < 0 || sigaction(SIGPROF, &action, nullptr) != 0 || setitimer(ITIMER_PROF, &timer, nullptr) != 0) abort();
 }
 
-#define NEXT(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
+#define NEXT(name) ((typeof(&name))dlsym(RTLD_NEXT, #name))
 #define PAUSE_BEFORE(name, parameters, arguments) \
   int name parameters {                           \
     before_call();                                \

@@ -11,17 +11,18 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { SECOND = 1000000000, LEAST_NANOSECONDS = 2000000 };
+constexpr int SECOND = 1'000'000'000;
+constexpr int LEAST_NANOSECONDS = 2'000'000;
 
 static struct totals {
   _Atomic int64_t syncs, nanoseconds;
 } unreported, *totals = &unreported;
 
-__attribute__((constructor)) static void map_totals(void) {
+[[gnu::constructor]] static void map_totals(void) {
   const char *name = getenv("SYNCS_FILE");
   if (!name) return;
   int file = open(name, O_RDWR);
-  totals = mmap(0, sizeof *totals, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+  totals = mmap(nullptr, sizeof *totals, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
   if (totals == MAP_FAILED) abort();
   close(file);
 }
@@ -37,7 +38,7 @@ static int slowly(long call, long first, long second, long third) {
   int64_t began = now(), end = began + LEAST_NANOSECONDS;
   int result = (int)syscall(call, first, second, third);
   struct timespec until = {end / SECOND, end % SECOND};
-  while (clock_nanosleep(CLOCK_MONOTONIC, TIMER_ABSTIME, &until, 0) == EINTR) {}
+  while (clock_nanosleep(CLOCK_MONOTONIC, TIMER_ABSTIME, &until, nullptr) == EINTR) {}
   totals->syncs += 1;
   totals->nanoseconds += now() - began;
   return result;

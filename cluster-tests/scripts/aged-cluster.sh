@@ -101,7 +101,7 @@ case ${AGAINST:-kafka} in
     ;;
 esac
 go build -C "$ROOT/cluster-tests/kload" -buildvcs=false -o "$work/kload" .
-cc -O1 -Wall -Wextra -Werror -shared -fPIC -o "$work/slow-syncs.so" "$ROOT/cluster-tests/preload/slow-syncs.c"
+cc -std=c23 -O1 -Wall -Wextra -Werror -shared -fPIC -o "$work/slow-syncs.so" "$ROOT/cluster-tests/preload/slow-syncs.c"
 choose_cgroups
 for n in 1 2 3; do add_volume "$n"; done
 

@@ -14,15 +14,15 @@ static _Atomic(unsigned long long) nowhere;
 static _Atomic(_Atomic(unsigned long long) *) sum;
 static size_t least = (size_t)-1;
 
-__attribute__((constructor)) static void begin(void) {
+[[gnu::constructor]] static void begin(void) {
   const char *name = getenv("COPIES_FILE"), *text = getenv("COPIES_LEAST");
   if (!name || !text) return;
   int file = open(name, O_RDWR | O_CREAT, 0644);
   if (file < 0 || ftruncate(file, 4096) != 0) return;
-  void *map = mmap(0, 4096, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+  void *map = mmap(nullptr, 4096, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
   if (map == MAP_FAILED) return;
   sum = map;
-  least = strtoul(text, 0, 10);
+  least = strtoul(text, nullptr, 10);
 }
 
 static void count(size_t bytes) {

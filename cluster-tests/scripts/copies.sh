@@ -13,7 +13,7 @@ LEAST=4096
 dir=$(mktemp -d)
 pids=()
 trap 'kill "${pids[@]}" 2>/dev/null || true; wait 2>/dev/null || true; rm -rf "$dir"' EXIT
-cc -O1 -fno-builtin -shared -fPIC -o "$dir/copies.so" cluster-tests/scripts/copies.c
+cc -std=c23 -O1 -fno-builtin -shared -fPIC -o "$dir/copies.so" cluster-tests/scripts/copies.c
 
 seeds=127.0.0.1:21001,127.0.0.1:21002,127.0.0.1:21003
 for node in 1 2 3; do

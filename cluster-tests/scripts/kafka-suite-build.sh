@@ -18,7 +18,7 @@ for version in [0-9]*; do
   ln -sfn "$jars" "$build/$version/jars"
 done
 if [[ ! -e $build/complete ]]; then
-  javac -J-XX:TieredStopAtLevel=1 -proc:none -encoding UTF-8 -Xlint:all,-path -Werror -cp "$jars/*" -d "$build/classes" ./*/*.java
+  javac -J-XX:TieredStopAtLevel=1 -Xlint:all,-path -Werror -cp "$jars/*" -d "$build/classes" ./*/*.java
   cp -R META-INF "$build/classes"
   for version in [0-9]*; do
     java -XX:TieredStopAtLevel=1 -cp "$build/classes:$build/$version/jars/*" fixture.Patches "$build/$version/patched"

@@ -43,8 +43,6 @@ out=$(realpath "$out")
 echo "127.0.0.1 localhost $HOSTNAME" >"$out/hosts"
 java+=("-Dimprint=$(realpath "$1")" "-Dlist=$suite/not-passed.tsv" "-Dout=$out" "-Djobs=$jobs" "-Dlimit=$limit" "-Dretry=$retry"
   "-Djava.io.tmpdir=$out/tmp" "-Djdk.net.hosts.file=$out/hosts")
-# Without a common pool, a test's futures run on new threads, which inherit its TestScope.
-java+=(-Djava.util.concurrent.ForkJoinPool.common.parallelism=0)
 
 # Some tests name outside addresses, so the command's only network is loopback. Its nodes end with it, and keep their data in memory.
 confined() {

@@ -25,7 +25,31 @@ jobs:
           fetch-depth: 0
       - name: Free disk space for the builds
         run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet /usr/local/.ghcup
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.27"
+          cache: false
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: "25"
+      - uses: actions/setup-node@v6
+        with:
+          node-version: "26"
+      - uses: actions/setup-python@v6
+        with:
+          # The last is the default. The first is for cluster-tests/kafka/python.
+          python-version: |
+            3.14
+            3.15
       - uses: mamba-org/setup-micromamba@v3
+      - name: Install GCC and Maven
+        working-directory: ${{ runner.temp }}
+        run: |
+          micromamba create -y -p "$PWD/gcc" -c conda-forge gcc=16 sysroot_linux-64=2.34
+          mvn --batch-mode dependency:copy -Dartifact=org.apache.maven:apache-maven:3.10.3:tar.gz:bin -DoutputDirectory=.
+          tar -xzf apache-maven-*.tar.gz
+          printf '%s\n' "$PWD"/{gcc,apache-maven-*}/bin >>"$GITHUB_PATH"
       - uses: actions/cache@v6
         with:
           path: ~/.cache/imprint/target

@@ -5,7 +5,7 @@ set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-have npm || die "needs Node.js 20.19 or later, with npm"
+need node
 have "${CHROMIUM:-chromium}" || install_packages chromium fonts-inter fonts-dejavu-core
 have kcat || install_packages kcat
 have faketime || install_packages faketime

@@ -12,7 +12,7 @@ install_java() {
   local jars
   jars=$("$ROOT/cluster-tests/scripts/kafka-jars.sh")
   ln -s "$jars" "$1/jars"
-  quietly javac -J-XX:TieredStopAtLevel=1 -proc:none -encoding UTF-8 -cp "$jars/*" -d "$1" ./*.java
+  quietly javac -J-XX:TieredStopAtLevel=1 -cp "$jars/*" -d "$1" ./*.java
 }
 
 # The same program on an older library.
@@ -20,14 +20,14 @@ install_java3() {
   local jars
   jars=$("$ROOT/cluster-tests/scripts/kafka-jars.sh" "$PWD/pom.xml")
   ln -s "$jars" "$1/jars"
-  quietly javac -J-XX:TieredStopAtLevel=1 -proc:none -encoding UTF-8 -cp "$jars/*" -d "$1" ../java/Client.java
+  quietly javac -J-XX:TieredStopAtLevel=1 -cp "$jars/*" -d "$1" ../java/Client.java
 }
 
 install_flink() {
   local jars
   jars=$("$ROOT/cluster-tests/scripts/kafka-jars.sh" "$PWD/pom.xml")
   ln -s "$jars" "$1/jars"
-  quietly javac -J-XX:TieredStopAtLevel=1 -proc:none -encoding UTF-8 -Xlint:all,-path -Werror -cp "$jars/*" -d "$1" ./*.java
+  quietly javac -J-XX:TieredStopAtLevel=1 -Xlint:all,-path -Werror -cp "$jars/*" -d "$1" ./*.java
 }
 
 install_iceberg() { install_flink "$1"; }
@@ -40,7 +40,6 @@ install_apicurio() {
   local jars
   jars=$("$ROOT/cluster-tests/scripts/kafka-jars.sh" "$PWD/pom.xml")
   tar -xzf "$jars"/*.tar.gz -C "$1"
-  mv "$1"/*-runner.jar "$1/runner.jar"
 }
 
 # Not a client: the OpenID Connect provider that clients log in through.
@@ -51,18 +50,21 @@ install_oidc() {
 }
 
 install_python() {
-  python3 -c 'import ensurepip' 2>/dev/null || install_packages python3-venv
-  quietly python3 -m venv "$1"
+  local python
+  # lz4 has no build for Python 3.15 yet.
+  python=python$(<.python-version)
+  have "$python" || die "needs $python"
+  quietly "$python" -m venv "$1"
   quietly "$1/bin/pip" install --no-compile -r requirements.txt
 }
 
 install_go() {
-  have go || install_packages golang-go
+  need go
   quietly go build -buildvcs=false -o "$1/client" .
 }
 
 install_node() {
-  have npm || install_packages nodejs npm
+  need node
   cp ./*.js* "$1"
   quietly npm ci --prefix "$1" --ignore-scripts --no-audit --no-fund
 }
@@ -81,7 +83,7 @@ for client; do
       ;;
     java) inputs=("$ROOT"/cluster-tests/{kafka/java/*.java,apache-kafka/pom.xml}) ;;
     java3) inputs=("$ROOT"/cluster-tests/kafka/{java/Client.java,java3/pom.xml}) ;;
-    python) inputs=("$ROOT/cluster-tests/kafka/python/requirements.txt") ;;
+    python) inputs=("$ROOT"/cluster-tests/kafka/python/{requirements.txt,.python-version}) ;;
     go | node | oidc | azurite | avro | apicurio | flink | iceberg) inputs=("$ROOT/cluster-tests/kafka/$client"/*.*) ;;
     *) die "no client $client; there are: kcat java java3 python go node oidc azurite avro apicurio flink iceberg" ;;
   esac

@@ -11,10 +11,9 @@ jars=$CACHE/kafka-jars-$(cksum <"$pom" | cut -d ' ' -f 1)
 mkdir -p "$CACHE"
 exec 9>"$jars.lock"
 flock 9
-have javac || install_packages default-jdk-headless
 if [[ ! -d $jars ]]; then
-  have mvn || install_packages maven
-  quietly mvn --batch-mode -f "$pom" org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies \
+  need javac mvn
+  quietly mvn --batch-mode -f "$pom" org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies \
     -DoutputDirectory="$jars.partial"
   mv "$jars.partial" "$jars"
 fi

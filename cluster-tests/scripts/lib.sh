@@ -18,6 +18,26 @@ say() { printf '%s\n' "$*" >&2; }
 die() { say "error: $*"; exit 1; }
 have() { command -v "$1" >/dev/null 2>&1; }
 
+# need PROGRAM...: fails unless each is installed, in the version that the project targets or a later one.
+need() {
+  local program wanted flag found
+  for program; do
+    flag=--version
+    case $program in
+      cmake) wanted=4.4 ;;
+      gcc) wanted=16 flag=-dumpfullversion ;;
+      go) wanted=1.27 flag=version ;;
+      javac) wanted=25 ;;
+      mvn) wanted=3.10 ;;
+      node) wanted=26 ;;
+      python3) wanted=3.15 ;;
+    esac
+    [[ $("$program" "$flag" 2>/dev/null) =~ [0-9]+(\.[0-9]+)* ]] || die "needs $program $wanted or later"
+    found=${BASH_REMATCH[0]}
+    printf '%s\n' "$wanted" "$found" | sort -CV || die "needs $program $wanted or later, not $found"
+  done
+}
+
 # until_true SECONDS COMMAND...: polls until the command succeeds; fails when the time is up.
 until_true() {
   local end=$((SECONDS + $1))

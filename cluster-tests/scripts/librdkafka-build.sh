@@ -12,7 +12,8 @@ mkdir -p "$CACHE"
 exec 9>"$suite.lock"
 flock 9
 if [[ ! -e $suite/built ]]; then
-  packages=(cmake make g++ libssl-dev libzstd-dev zlib1g-dev rapidjson-dev)
+  need cmake gcc
+  packages=(make libssl-dev libzstd-dev zlib1g-dev rapidjson-dev)
   dpkg -s "${packages[@]}" >/dev/null 2>&1 || install_packages "${packages[@]}"
   say "building librdkafka's test suite"
   crate=$(mktemp -d)

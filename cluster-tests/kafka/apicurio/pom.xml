@@ -10,7 +10,7 @@
     <dependency>
       <groupId>io.apicurio</groupId>
       <artifactId>apicurio-registry-app</artifactId>
-      <version>2.3.1.Final</version>
+      <version>3.3.3</version>
       <type>tar.gz</type>
       <classifier>all</classifier>
       <exclusions>

@@ -147,14 +147,18 @@ async fn an_import_from_apicurio_keeps_every_id() {
         "-XX:+UseSerialGC",
         "-Dquarkus.http.host=127.0.0.1",
         &format!("-Dquarkus.http.port={port}"),
+        "-Dquarkus.management.host=127.0.0.1",
+        "-Dquarkus.management.port=0",
         "-jar",
     ]);
-    let _server = Process::spawn(server.arg(installed("apicurio").join("runner.jar")), "");
+    server.arg(installed("apicurio").join("quarkus-run.jar"));
+    let _server = Process::spawn(&mut server, "");
     let (cluster, source) = (
         start(1).await,
-        format!("http://127.0.0.1:{port}/apis/ccompat/v6"),
+        format!("http://127.0.0.1:{port}/apis/ccompat/v7"),
     );
     eventually!(
+        within = 3 * eventually::TIMEOUT,
         "Apicurio answers",
         curl("GET", &format!("{source}/subjects"), &Value::Null).is_array()
     )

@@ -10,7 +10,7 @@
     <dependency>
       <groupId>no.nav.security</groupId>
       <artifactId>mock-oauth2-server</artifactId>
-      <version>2.3.0</version>
+      <version>6.0.2</version>
     </dependency>
   </dependencies>
 </project>

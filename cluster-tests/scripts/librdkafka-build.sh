@@ -29,7 +29,8 @@ if [[ ! -e $suite/built ]]; then
   sed -i 's/!strstr(tests_to_run, testnum)/strcmp(tests_to_run, test->name)/' tests/test.c
   # Some tests name their topics after __FILE__, which must not be a path.
   flags="-O0 -DWITH_RAPIDJSON=1 -fmacro-prefix-map=$suite/tests/="
-  quietly cmake -B build -DRDKAFKA_BUILD_EXAMPLES=OFF -DCMAKE_C_FLAGS="$flags" -DCMAKE_CXX_FLAGS="$flags"
+  # Debian's RapidJSON has an error in a template that nothing instantiates.
+  quietly cmake -B build -DRDKAFKA_BUILD_EXAMPLES=OFF -DCMAKE_C_FLAGS="$flags" -DCMAKE_CXX_FLAGS="$flags -Wno-template-body"
   quietly cmake --build build --parallel "${BUILD_JOBS:-1}"
   quietly javac -cp "$jars/*" -d build/java tests/java/*.java
   touch built

@@ -27,14 +27,17 @@ pub(super) struct Fetched<R = FetchResponse> {
 #[derive(Default)]
 pub(super) struct Pieces {
     closed: Frame,
-    closed_bytes: usize,
-    /// What follows the last piece.
+    /// Large buffers, each with its position in `tail`. So the short runs between them share an allocation.
+    inserts: Vec<(usize, Bytes)>,
+    /// Of `closed` and `inserts`.
+    piece_bytes: usize,
+    /// The copied bytes that follow `closed`. What was there at the last push must not change.
     pub tail: Vec<u8>,
 }
 
 impl Pieces {
     pub fn bytes(&self) -> usize {
-        self.closed_bytes + self.tail.len()
+        self.piece_bytes + self.tail.len()
     }
 
     /// Starts a new piece instead of moving a long tail.
@@ -49,9 +52,12 @@ impl Pieces {
         if piece.len() < MIN_PIECE_BYTES {
             return self.tail.extend_from_slice(&piece);
         }
-        self.closed_bytes += piece.len();
-        self.close_tail();
-        self.closed.push(piece);
+        // The tail is freed only as a whole, and the read budget stops counting each run once it is sent.
+        if self.tail.len() >= MIN_PIECE_BYTES {
+            self.close_tail();
+        }
+        self.piece_bytes += piece.len();
+        self.inserts.push((self.tail.len(), piece));
     }
 
     pub fn finish(mut self) -> Frame {
@@ -67,10 +73,19 @@ impl Pieces {
 
     fn close_tail(&mut self) {
         // Without spare capacity, which the read budget does not count.
-        let tail = take(&mut self.tail).into_boxed_slice();
+        let mut tail = Bytes::from(take(&mut self.tail).into_boxed_slice());
+        self.piece_bytes += tail.len();
+        self.closed.reserve(2 * self.inserts.len());
+        let mut done = 0;
+        for (at, piece) in self.inserts.drain(..) {
+            if at > done {
+                self.closed.push(tail.split_to(at - done));
+            }
+            self.closed.push(piece);
+            done = at;
+        }
         if !tail.is_empty() {
-            self.closed_bytes += tail.len();
-            self.closed.push(tail.into());
+            self.closed.push(tail);
         }
     }
 }
@@ -156,5 +171,40 @@ impl Encoder {
         self.pieces
             .tail
             .put_bytes(0, usize::from(self.version >= FLEXIBLE));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copied_runs_and_large_buffers_keep_their_order() {
+        let (mut pieces, mut expected) = (Pieces::default(), Vec::new());
+        let runs = [0, 61, 61, 0, 3000, 3000, 1, 9000, 61];
+        let lengths = [MIN_PIECE_BYTES, 15_000, 100, 5000];
+        for (n, (run, length)) in (0..100).zip(runs.iter().cycle().zip(lengths.iter().cycle())) {
+            let (run, piece) = (vec![n; *run], vec![!n; *length]);
+            expected.extend([&run[..], &piece].concat());
+            pieces.reserve(run.len());
+            pieces.tail.extend(run);
+            pieces.push(piece.into());
+            assert_eq!(pieces.bytes(), expected.len());
+        }
+        let frame = pieces.finish();
+        assert!(frame.iter().all(|piece| !piece.is_empty()));
+        assert!(frame.concat() == expected);
+    }
+
+    #[test]
+    fn headers_between_large_buffers_share_an_allocation() {
+        let (mut pieces, records) = (Pieces::default(), Bytes::from(vec![0; MIN_PIECE_BYTES]));
+        for _ in 0..2 {
+            pieces.tail.extend([1; 61]);
+            pieces.push(records.clone());
+        }
+        let frame = pieces.finish();
+        assert_eq!(frame[0].as_ptr_range().end, frame[2].as_ptr());
+        assert_eq!(frame[3].as_ptr(), records.as_ptr());
     }
 }

@@ -156,7 +156,7 @@ impl Sink for Records {
         }
         out.tail.extend_from_slice(&sent.header);
         match loan {
-            Some(loan) => out.push(loan.lend(sent.records)),
+            Some(loan) => out.push_lent(sent.records, loan),
             None => out.tail.extend_from_slice(&sent.records),
         }
         Ok(true)

@@ -4,9 +4,10 @@
 //! each level with that field empty, and the real length and content take its place. Tagged fields follow that field.
 
 use super::{api::Frame, connection::Closed};
+use crate::permits::Permit;
 use bytes::{BufMut, Bytes};
 use kafka_protocol::{messages::FetchResponse, protocol::Encodable};
-use std::mem::take;
+use std::{mem::take, sync::Arc};
 
 /// The first version with varint lengths and tagged fields.
 const FLEXIBLE: i16 = 12;
@@ -29,6 +30,8 @@ pub(super) struct Pieces {
     closed: Frame,
     /// Large buffers, each with its position in `tail`. So the short runs between them share an allocation.
     inserts: Vec<(usize, Bytes)>,
+    /// Covers the latest inserts, and is not attached to one yet.
+    loan: Option<Arc<Permit>>,
     /// Of `closed` and `inserts`.
     piece_bytes: usize,
     /// The copied bytes that follow `closed`. What was there at the last push must not change.
@@ -60,6 +63,23 @@ impl Pieces {
         self.inserts.push((self.tail.len(), piece));
     }
 
+    /// As [`Pieces::push`], for a part of the buffer that `loan` stands for. Pieces are dropped in order, so only the last of
+    /// consecutive ones keeps the loan.
+    pub fn push_lent(&mut self, piece: Bytes, loan: &Arc<Permit>) {
+        if piece.len() < MIN_PIECE_BYTES {
+            return self.push(piece);
+        }
+        if !self
+            .loan
+            .as_ref()
+            .is_some_and(|last| Arc::ptr_eq(last, loan))
+        {
+            self.attach_loan();
+        }
+        self.push(piece);
+        self.loan.get_or_insert_with(|| Arc::clone(loan));
+    }
+
     pub fn finish(mut self) -> Frame {
         self.close_tail();
         self.closed
@@ -71,7 +91,14 @@ impl Pieces {
         [size].into_iter().chain(self.finish()).collect()
     }
 
+    fn attach_loan(&mut self) {
+        if let (Some(loan), Some((_, last))) = (self.loan.take(), self.inserts.last_mut()) {
+            *last = loan.lend(take(last));
+        }
+    }
+
     fn close_tail(&mut self) {
+        self.attach_loan();
         // Without spare capacity, which the read budget does not count.
         let mut tail = Bytes::from(take(&mut self.tail).into_boxed_slice());
         self.piece_bytes += tail.len();
@@ -177,6 +204,7 @@ impl Encoder {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::permits::Budget;
 
     #[test]
     fn copied_runs_and_large_buffers_keep_their_order() {
@@ -206,5 +234,26 @@ mod tests {
         let frame = pieces.finish();
         assert_eq!(frame[0].as_ptr_range().end, frame[2].as_ptr());
         assert_eq!(frame[3].as_ptr(), records.as_ptr());
+    }
+
+    #[test]
+    fn a_loan_lasts_until_its_last_piece_is_dropped() {
+        let (budget, mut pieces) = (Budget::new(1000), Pieces::default());
+        // The second read outlasts a tail, and the third is copied.
+        for (read, count, length) in [(1, 3, 5000), (2, 100, 5000), (4, 2, 100), (8, 1, 5000)] {
+            let loan = Arc::new(budget.take_anyway(read.into()));
+            for _ in 0..count {
+                pieces.tail.extend([0; 61]);
+                pieces.push_lent(vec![read; length].into(), &loan);
+            }
+            pieces.push_lent(vec![0; 10].into(), &loan);
+        }
+        let mut used = Vec::new();
+        for piece in pieces.finish().into_iter().filter(|it| it.len() == 5000) {
+            used.push((piece[0], budget.used()));
+        }
+        used.dedup();
+        assert_eq!(used, [(1, 11), (2, 10), (8, 8)]);
+        assert_eq!(budget.used(), 0);
     }
 }

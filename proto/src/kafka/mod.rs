@@ -34,7 +34,7 @@ pub(crate) use pieces::{Cuts, Pieces};
 pub(crate) use render::{create_time, extra_of, has_log_append_time, highest_time};
 pub use render::{render, render_part, timestamps};
 pub(crate) use stored::{StoredRecords, has_append_time_bit, rewritten_header};
-pub use verbatim::{Verbatim, max_timestamp, record_times, verbatim};
+pub use verbatim::{Verbatim, has_verbatim_records, max_timestamp, record_times, verbatim};
 
 use crate::batch::ProducerHeaderError;
 

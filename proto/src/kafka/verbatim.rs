@@ -2,7 +2,7 @@
 
 use super::render::{empty_record_batch, highest_time, server_time, timestamps};
 use super::{CRC_COVERS, LENGTH_COVERS, LOG_APPEND_TIME, RECORDS_AT};
-use crate::batch::{Codec, Encoding, PackedError, StampedBatch};
+use crate::batch::{Codec, Encoding, Packed, PackedError, StampedBatch};
 use bytes::{Buf, BufMut, Bytes};
 
 /// The first version of Fetch whose clients read zstd.
@@ -39,19 +39,30 @@ pub fn verbatim(
         let (header, records) = (empty_record_batch(batch, leader_epoch), Bytes::new());
         return Ok(Some(Verbatim { header, records }));
     }
-    let unreadable = packed.codec() == Some(Codec::Zstd) && fetch_version < ZSTD_FETCH;
-    if packed.encoding() != Encoding::Kafka || unreadable {
+    if !is_readable(&packed, fetch_version) {
         return Ok(None);
     }
-    let (mut header, mut records) = ([0; RECORDS_AT], packed.payload().clone());
+    let (skip, log_append_time) = (packed.skip(), packed.log_append_time());
+    let (mut header, mut records) = ([0; RECORDS_AT], packed.into_payload());
     records.copy_to_slice(&mut header);
-    (&mut header[..]).put_u64(batch.base_offset() + u64::from(packed.skip()));
+    (&mut header[..]).put_u64(batch.base_offset() + u64::from(skip));
     (&mut header[LENGTH_COVERS..]).put_i32(leader_epoch);
-    if packed.log_append_time() {
+    if log_append_time {
         let attributes = (&header[CRC_COVERS..]).get_i16() | LOG_APPEND_TIME;
         amend(&mut header, attributes, server_time(batch), &records);
     }
     Ok(Some(Verbatim { header, records }))
+}
+
+/// Whether [`verbatim`] gives a record batch that has records. Reads none of them.
+pub fn has_verbatim_records(batch: &StampedBatch, fetch_version: i16) -> bool {
+    let packed = batch.packed().ok().flatten();
+    packed.is_some_and(|it| is_readable(&it, fetch_version) && it.payload().len() > RECORDS_AT)
+}
+
+fn is_readable(packed: &Packed, fetch_version: i16) -> bool {
+    packed.encoding() == Encoding::Kafka
+        && (packed.codec() != Some(Codec::Zstd) || fetch_version >= ZSTD_FETCH)
 }
 
 /// The highest timestamp that a Kafka consumer sees in a plain or packed batch, or -1 in an empty one. Does not decompress.

@@ -11,7 +11,7 @@ use imprint_proto::compaction::{
     Rewriter, empty_batches, filler, filler_length, for_each_digest, for_each_record, is_filler,
 };
 use imprint_proto::kafka::{
-    PackOptions, RecordBatch, max_timestamp, record_times, render, verbatim,
+    PackOptions, RecordBatch, has_verbatim_records, max_timestamp, record_times, render, verbatim,
 };
 use imprint_proto::limits::{BatchLimits, DEFAULT_MAX_BATCH_BYTES};
 use kafka_protocol::records::RecordBatchDecoder;
@@ -401,6 +401,7 @@ fn a_batch_keeps_its_codec_and_ends_at_its_last_survivor() {
 #[test]
 fn an_empty_batch_moves_a_kafka_consumer_past_its_span() {
     let empty = log(&[Input::Removed(7)]).remove(0);
+    assert!(!has_verbatim_records(&empty, 4));
     let sent = verbatim(&empty, 5, 4).unwrap().unwrap();
     assert_eq!(sent.header[..8], FIRST_OFFSET.to_be_bytes());
     assert_eq!(sent.header[23..27], 6_u32.to_be_bytes());

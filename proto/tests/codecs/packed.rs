@@ -10,8 +10,8 @@ use imprint_proto::batch::{
     StampedBatch, UserHeader,
 };
 use imprint_proto::kafka::{
-    ImportOptions, PackOptions, RecordBatch, RecordError, max_timestamp, record_times, timestamps,
-    verbatim,
+    ImportOptions, PackOptions, RecordBatch, RecordError, has_verbatim_records, max_timestamp,
+    record_times, timestamps, verbatim,
 };
 use imprint_proto::limits::{BatchLimits, DEFAULT_MAX_BATCH_BYTES};
 use proptest::{collection::vec, option, prelude::*, sample::select, test_runner::RngSeed};
@@ -207,6 +207,7 @@ fn a_fetch_sets_the_position_and_shares_the_records() {
     let blob = stored.parts().1.as_ptr_range();
     assert!(blob.contains(&parts.records.as_ptr()));
     assert!(verbatim(&stored, 9, 9).unwrap().is_none());
+    assert!(has_verbatim_records(&stored, 10) && !has_verbatim_records(&stored, 9));
     let gzip = pack(&batch(&alike(10, 100), Codec::Gzip)).unwrap();
     assert!(verbatim(&gzip, 9, 4).unwrap().is_some());
 }

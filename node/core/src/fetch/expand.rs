@@ -19,7 +19,7 @@ use imprint_node_state::backend::Replica;
 use imprint_proto::{
     batch::{PackedError, StampedBatch},
     compaction::{filler, filler_length},
-    kafka::verbatim,
+    kafka::has_verbatim_records,
     limits::DEFAULT_MAX_BATCH_BYTES,
     v1,
 };
@@ -56,10 +56,7 @@ impl Form {
             && match self {
                 Self::Stored => false,
                 Self::Plain | Self::Filled => true,
-                Self::Kafka { fetch_version } => {
-                    let sent = verbatim(batch, 0, fetch_version);
-                    !sent.is_ok_and(|sent| sent.is_some_and(|sent| !sent.records.is_empty()))
-                }
+                Self::Kafka { fetch_version } => !has_verbatim_records(batch, fetch_version),
             }
     }
 

@@ -170,6 +170,10 @@ impl Packed {
         }
     }
 
+    pub(crate) fn into_payload(self) -> Bytes {
+        self.payload
+    }
+
     pub(crate) fn max_timestamp_ms(&self) -> i64 {
         self.record.max_timestamp_ms
     }

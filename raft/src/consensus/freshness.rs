@@ -93,7 +93,8 @@ impl Group {
     /// Whether a state machine or a consumer on this node waits for commits.
     pub(super) fn has_readers(&self) -> bool {
         let read = self.freshness_tracker.0.lock().last_read_at;
-        self.has_state_machine || read.is_some_and(|read| read.elapsed() < READER_TIMEOUT)
+        self.has_state_machine && !self.followers_may_lag
+            || read.is_some_and(|read| read.elapsed() < READER_TIMEOUT)
     }
 
     /// Records the commit index of an AppendEntries request or a heartbeat, if it comes from the current leader and names an entry of the

@@ -124,6 +124,8 @@ pub struct Group {
     pub(super) install_lock: SnapshotInstallLock,
     /// True if the group has a state machine, so that snapshots compact its log instead of trims.
     pub(super) has_state_machine: bool,
+    /// See [`super::Machine::followers_may_lag`].
+    pub(super) followers_may_lag: bool,
     pub(super) machine: GroupMachine,
     pub(super) history: ReplicaHistory,
     pub(super) known_times: KnownTimes,
@@ -457,7 +459,9 @@ impl Group {
     pub async fn linearize(&self, deadline: Instant) -> Result<(), LinearizeError> {
         self.wake();
         // The reader may be on a follower.
-        self.followers.pacing.hurry();
+        if !self.followers_may_lag {
+            self.followers.pacing.hurry();
+        }
         if self.is_isolated_leader() {
             return Err(LinearizeError::Failed("no majority answered".into()));
         }

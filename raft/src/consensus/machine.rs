@@ -46,6 +46,11 @@ pub trait Machine: Send + Sync + 'static {
         true
     }
 
+    /// True if no request waits for a follower's state. Replication is then paced like that of a partition without readers.
+    fn followers_may_lag(&self) -> bool {
+        false
+    }
+
     /// Returns a machine in its initial state that shares this one's observers. Used to reopen a replica after a repair.
     fn fresh(&self) -> Box<dyn Machine>;
 

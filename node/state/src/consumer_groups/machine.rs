@@ -134,6 +134,7 @@ impl StateMachine for GroupsState {
     const FEATURE: &'static str = CONSUMER_GROUPS;
     const TICK: Duration = TICK;
     const BATCHES: bool = true;
+    const FOLLOWERS_MAY_LAG: bool = true;
 
     type Answer = Answer;
     type Local = Local;

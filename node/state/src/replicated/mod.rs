@@ -32,6 +32,8 @@ pub trait StateMachine: Default + Debug + Send + Sync + 'static {
     const TICK: Duration;
     /// Whether a log entry may hold several commands.
     const BATCHES: bool;
+    /// Whether followers may get entries and commits late while the log is busy. No request may wait for their state.
+    const FOLLOWERS_MAY_LAG: bool = false;
 
     /// The result of a command, for its proposer.
     type Answer: Debug + Send + 'static;

@@ -170,6 +170,10 @@ impl<S: StateMachine> ShardMachine<S> {
 }
 
 impl<S: StateMachine> Machine for ShardMachine<S> {
+    fn followers_may_lag(&self) -> bool {
+        S::FOLLOWERS_MAY_LAG
+    }
+
     fn fresh(&self) -> Box<dyn Machine> {
         Box::new(self.anew())
     }

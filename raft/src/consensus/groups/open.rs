@@ -224,6 +224,7 @@ impl Groups {
         let taken = self.save_fencing_vote(&journal).await;
         taken.map_err(|source| OpenGroupError::Io { group: id, source })?;
         let (commit_tx, commit) = watch::channel(0);
+        let followers_may_lag = spec.machine.followers_may_lag();
         let machine = match self
             .restore_state_machine(&journal, spec.machine, commit_tx)
             .await
@@ -346,6 +347,7 @@ impl Groups {
             freshness_tracker: Freshness::default(),
             install_lock: installing,
             has_state_machine: keeps_state,
+            followers_may_lag,
             assignments: Arc::clone(&self.assignments),
             machine,
             history: history.owned_by(group),

@@ -3,15 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
+use imprint_proto::batch::StampedBatch;
 use imprint_proto::ids::NodeId;
 use openraft::raft::VoteRequest;
 use tokio::time::{Instant, sleep};
 
-use super::cluster::{TestCluster, batch, deadline, leader};
+use super::cluster::{MakeMachine, TestCluster, batch, deadline, leader};
 use super::links::{Fault, Links, Replicas, ms, timing, write};
 use crate::consensus::types::Vote;
-use crate::consensus::{Group, ProposeError};
+use crate::consensus::{Group, Machine, ProposeError};
 use crate::disk::{InlineOffload, Io, SimDisk};
 use crate::rpc::methods;
 use crate::seams::SystemClock;
@@ -76,6 +78,53 @@ async fn the_standby_gets_entries_together_and_at_once_when_it_is_needed() {
     links.cut(1, &[other], Fault::Freeze);
     let longest = write_many(group, 30).await;
     assert!(longest <= 4 * usual, "{longest:?}, usually {usual:?}");
+}
+
+struct Empty<const MAY_LAG: bool>;
+
+impl<const MAY_LAG: bool> Machine for Empty<MAY_LAG> {
+    fn followers_may_lag(&self) -> bool {
+        MAY_LAG
+    }
+
+    fn fresh(&self) -> Box<dyn Machine> {
+        Box::new(Self)
+    }
+
+    fn apply(&mut self, _batch: &StampedBatch) -> Bytes {
+        Bytes::new()
+    }
+
+    fn snapshot(&self) -> Bytes {
+        Bytes::new()
+    }
+
+    fn restore(&mut self, _snapshot: Bytes) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_state_machine_is_paced_only_if_its_followers_may_lag() {
+    let machines: [(MakeMachine, _); 2] = [
+        (|_| Box::new(Empty::<true>), 100..150),
+        (|_| Box::new(Empty::<false>), 300..u64::MAX),
+    ];
+    for (machine, expected) in machines {
+        let cluster = Links::new(ms(2), 1000).cluster(3, timing()).await;
+        let replicas = cluster.open_group_with(5, machine).await;
+        let group = &replicas[&1];
+        write_many(group, 100).await;
+        // A coordinator confirms its leadership all the time, which must not end the pacing.
+        group.linearize(deadline()).await.expect("it leads");
+        let requests = || appends_to(&cluster, 2) + appends_to(&cluster, 3);
+        let before = requests();
+        write_many(group, 100).await;
+        let sent = requests() - before;
+        assert!(expected.contains(&sent), "{sent} requests");
+        sleep(ms(120)).await;
+        assert!(replicas.values().all(|group| group.commit_offset() == 200));
+    }
 }
 
 #[tokio::test(start_paused = true)]

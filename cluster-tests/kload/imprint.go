@@ -25,8 +25,7 @@ const (
 type nodes struct {
 	binary   string
 	basePort int
-	// kill has a function for each node that sends it SIGKILL and waits for its end. A second call does nothing.
-	kill [replicas]func()
+	servers  [replicas]*server
 	// idleMiB is their resident memory before any load.
 	idleMiB float64
 }
@@ -60,7 +59,7 @@ func (c cluster) startNodes() {
 func (c cluster) startNode(i int) {
 	id := fmt.Sprint(i + 1)
 	s := startServer("node "+id+" of "+c.name, c.dir+"-"+id+".log", c.nodeCommand(i))
-	c.pids[i], c.imprint.kill[i] = s.process.Pid, func() { s.stop(syscall.SIGKILL) }
+	c.pids[i], c.imprint.servers[i] = s.process.Pid, s
 }
 
 func (c cluster) nodeCommand(i int) *exec.Cmd {
@@ -79,14 +78,12 @@ func (c cluster) replaceNodes() {
 	c.startNodes()
 }
 
-func (c cluster) killNodes() {
-	for _, kill := range c.imprint.kill {
-		kill()
-	}
+func (c cluster) stopNodes(signal syscall.Signal) {
+	inParallel(replicas, func(i int) { c.imprint.servers[i].stop(signal) })
 }
 
 func (c cluster) removeNodes() {
-	c.killNodes()
+	c.stopNodes(syscall.SIGKILL)
 	must(os.RemoveAll(c.dir))
 	syscall.Sync()
 }

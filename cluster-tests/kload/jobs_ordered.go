@@ -2,6 +2,7 @@ package main
 
 import (
 	"log"
+	"syscall"
 	"time"
 )
 
@@ -43,7 +44,7 @@ func keyOrderMemory(c cluster, scale float64) figures {
 		kind.batchBytes = fullBatch
 		q := c.writeJobs(kind, backlog)
 		// Without what the writes took.
-		c.killNodes()
+		c.stopNodes(syscall.SIGKILL)
 		c.startNodes()
 		sampleDuring(func() { q.open(); q.work(*length) }, 100*time.Millisecond, func(time.Time) { peak = max(peak, c.residentMiB()) })
 		q.close()

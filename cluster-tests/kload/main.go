@@ -10,6 +10,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 )
 
@@ -100,6 +101,8 @@ func main() {
 	}
 	clusters := append([]cluster{startImprint("Imprint", *binaryPath, *basePort)}, others...)
 	summarize(clusters, names, compare(clusters, names)).write()
+	// An instrumented binary writes its profile only when it exits by itself.
+	clusters[0].stopNodes(syscall.SIGTERM)
 }
 
 func run(c cluster, name string, scale float64) figures {

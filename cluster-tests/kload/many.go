@@ -7,6 +7,7 @@ import (
 	"math"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -93,7 +94,7 @@ func (c cluster) failOver(partitions int) time.Duration {
 	victim := slices.Index(led[:], slices.Max(led[:]))
 	defer c.startProfiler("failover")()
 	began := time.Now()
-	c.imprint.kill[victim]()
+	c.imprint.servers[victim].stop(syscall.SIGKILL)
 	for _, survivor := range slices.Delete(brokers, victim, victim+1) {
 		c.await("found leaders for", topic, 100*time.Millisecond, func() bool {
 			led, living := leaderCounts(survivor, topic), 0

@@ -40,6 +40,8 @@ var workloads = map[string]workload{
 	"used-replicas":   usedReplicas,
 	"java-defaults":   javaDefaults,
 	"transactions":    transactions,
+	"commits":         commits,
+	"native":          native,
 
 	"tls-light-12":    overTLS(steady(12, 300)),
 	"tls-batches-16k": overTLS(fixedBatches(1e5, 16<<10)),

@@ -13,9 +13,14 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 120
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v7
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: cluster-tests/kload/go.mod
+          cache: false
+      - run: rustup toolchain install
       - run: node/deploy/scripts/release-files.sh "$GITHUB_REF_NAME"
       - uses: actions/upload-artifact@v7
         with:

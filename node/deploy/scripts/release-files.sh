@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the image for this machine's architecture, and writes it, the archive and the Debian package to target/dist. All three hold
-# the image's binary, which needs only the glibc of Debian 12.
+# the binary of pgo-binary.sh. It is compiled in the Dockerfile's Rust image, so it needs only the glibc of Debian 12.
 #
 # usage: release-files.sh TAG      the tag must be "v" and the version in Cargo.toml
 set -euo pipefail
@@ -9,11 +9,20 @@ source "$(dirname "${BASH_SOURCE[0]}")/../../../cluster-tests/scripts/lib.sh"
 cd "$ROOT"
 node/deploy/scripts/version.sh --check "$*"
 
-binary=$WORK/release-files/imprint
-mkdir -p "${binary%/*}"
+export RUST_IMAGE=${RUST_IMAGE:-$(sed -n 's/^ARG RUST_IMAGE=//p' Dockerfile)}
+binary=$(node/deploy/scripts/pgo-binary.sh)
+
+# The Dockerfile's last stage, around that binary.
+context=$(mktemp -d)
+trap 'rm -rf "$context"' EXIT
+cp "$binary" LICENSE "$context"
+{
+  grep '^ARG RUNTIME_IMAGE' Dockerfile
+  printf 'FROM %s AS build\nCOPY imprint /\n' "$RUST_IMAGE"
+  sed -n '/^FROM .*RUNTIME_IMAGE/,$p' Dockerfile
+} >"$context/Dockerfile"
 # An attestation would make the image a list, which publish.sh could not put into its own.
-BUILDX_NO_DEFAULT_ATTESTATIONS=1 CLUSTER_IMAGE=$IMAGE BUILD_PROFILE=lto docker compose build >&2
-copy_from_image "$binary"
+BUILDX_NO_DEFAULT_ATTESTATIONS=1 docker build --build-arg RUNTIME_IMAGE -t "$IMAGE" "$context" >&2
 node/deploy/scripts/release-archive.sh "$binary"
 node/deploy/scripts/debian-package.sh "$binary"
 node/deploy/scripts/release-image.sh

@@ -323,6 +323,12 @@ pub fn several(
 }
 
 fn call_hints(error: &ClientError) -> Vec<String> {
+    if error.reason().is_none() && error.code() == Code::Unimplemented {
+        let server = error.server();
+        return vec![format!(
+            "{server} runs an older release than this command, or is not Imprint"
+        )];
+    }
     // Without a reason, the response may not be from Imprint at all.
     let reason = error.reason().unwrap_or(imprint_client::CONNECTION_LOST);
     let range = error.offsets().map(|(start, end)| from_hint(start, end));

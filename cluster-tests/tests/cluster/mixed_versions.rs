@@ -109,10 +109,10 @@ async fn downgrade_from(version: u32) {
     let exit = cluster.wait_exit(3).await;
     if version < 8 {
         assert_eq!(exit, Some(EXIT_REFUSED));
-        let reason = format!("the cluster runs logical version {version}, node 3 runs 1 to 2");
+        let reason = "node 3 runs at most logical version 2";
         for (id, since) in [(3, log), (1, peers_log)] {
             let said = cluster.log_since(id, since);
-            assert!(said.contains(&reason), "node {id}: {said}");
+            assert!(said.contains(reason), "node {id}: {said}");
         }
     } else {
         // The state log's record of the write-ahead log's format stops it before it asks them.

@@ -156,7 +156,7 @@ async fn waiting_jobs_a_standby_and_returned_replicas_survive_an_upgrade_from_ve
     let (_pair, released) = (Cluster::lock_pair(), binary_in(VERSION_6));
     let mut cluster = Cluster::prepare().await;
     (1..=3).for_each(|id| cluster.use_binary(id, released.clone()));
-    cluster.set(&[mirrored::SOURCES, ("IMPRINT_CLUSTER_MAX_VERSION", "6")]);
+    cluster.set(&[mirrored::SOURCES]);
     cluster.start_all().await;
     clients::write(&cluster).await;
     delays::write(&cluster).await;
@@ -169,7 +169,7 @@ async fn waiting_jobs_a_standby_and_returned_replicas_survive_an_upgrade_from_ve
     returned::check_synced(&cluster).await;
 }
 
-/// The logical version is held at the release's `version` until the last pass, so every node can go back.
+/// In a rolling upgrade, the logical version is held at the release's `version` until the last pass, so every node can go back.
 async fn upgrade_with_features(released: PathBuf, version: u32, contents: Contents) {
     let mut cluster = Cluster::prepare().await;
     (1..=3).for_each(|id| cluster.use_binary(id, released.clone()));
@@ -178,7 +178,6 @@ async fn upgrade_with_features(released: PathBuf, version: u32, contents: Conten
     cluster.start_all().await;
     cluster.wait_version(version).await;
     fixture::write_features(&mut cluster, contents).await;
-    cluster.set(&[("IMPRINT_CLUSTER_MAX_VERSION", &version.to_string())]);
     let after_restart = async |cluster: &Cluster, pass, id| match (pass, id) {
         // Node 1 is the only one with its binary.
         (Pass::Upgrade | Pass::Rollback, 1) => {
@@ -196,7 +195,10 @@ async fn upgrade_with_features(released: PathBuf, version: u32, contents: Conten
     };
     match version < SERVED_FROM {
         true => upgrade_at_once(&mut cluster, released).await,
-        false => upgrade_under_load(&mut cluster, released, after_restart).await,
+        false => {
+            cluster.set(&[("IMPRINT_CLUSTER_MAX_VERSION", &version.to_string())]);
+            upgrade_under_load(&mut cluster, released, after_restart).await;
+        }
     }
     fixture::check_features(&cluster, contents).await;
     users::check(&mut cluster).await;

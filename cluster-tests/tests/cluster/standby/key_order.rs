@@ -161,7 +161,7 @@ async fn refuses_only_the_ordered_queue(old: &Cluster) -> Cluster {
         1,
         "FEATURE_INACTIVE",
     );
-    says(old, "topic erase jobs -k k -y", 1, "FEATURE_INACTIVE");
+    says(old, "topic erase jobs -k k -y", 1, "an older release");
     // From logical version 9, every topic has a partitioner, which `old` would refuse first.
     let main = one_node(&[("IMPRINT_CLUSTER_MAX_VERSION", "8")]).await;
     all_ok(
@@ -172,6 +172,7 @@ async fn refuses_only_the_ordered_queue(old: &Cluster) -> Cluster {
             "group reset plain jobs --to start --yes",
         ],
     );
+    says(&main, "topic erase jobs -k k -y", 1, "FEATURE_INACTIVE");
     assert_eq!(back_up(&main, "unordered").1, 2);
     ok(&main, "group configure unused --order key");
     let (store, format) = back_up(&main, "configured");

@@ -79,7 +79,11 @@ fn render(item: &PublicItem, full_paths: usize) -> String {
     let mut paths = 0;
     for path in tokens.chunk_by(|a, b| *a == "::" || *b == "::") {
         let mut shown = path;
-        if let [root, "::", rest @ ..] = path
+        if let ["core" | "alloc", "::", "io", ..] = path {
+            // Users know these from `std`, and would take `io::Result` for `Result`.
+            line.push_str("std");
+            shown = &path[1..];
+        } else if let [root, "::", rest @ ..] = path
             && (root.starts_with("imprint_") || ["core", "alloc"].contains(root))
         {
             paths += 1;

@@ -458,8 +458,8 @@ impl Group {
     /// acknowledged before the call is visible here.
     pub async fn linearize(&self, deadline: Instant) -> Result<(), LinearizeError> {
         self.wake();
-        // The reader may be on a follower.
         if !self.followers_may_lag {
+            // The reader may be on a follower.
             self.followers.pacing.hurry();
         }
         if self.is_isolated_leader() {

@@ -57,6 +57,13 @@ impl<const RANK: usize, T> Ordered<RANK, T> {
     }
 }
 
+impl<const RANK: usize, T> Guard<'_, RANK, T> {
+    /// Lets a waiting thread have the lock before this one can take it again.
+    pub fn unlock_fair(mut self) {
+        MutexGuard::bump(&mut self.0);
+    }
+}
+
 impl<const RANK: usize, T> Drop for Guard<'_, RANK, T> {
     fn drop(&mut self) {
         if cfg!(debug_assertions) {

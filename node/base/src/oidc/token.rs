@@ -93,7 +93,7 @@ impl Key {
     }
 }
 
-/// The fields that matter here. The library's own type refuses an unknown field that is not a string.
+/// The fields that matter here.
 #[derive(Deserialize)]
 struct Header {
     alg: Algorithm,

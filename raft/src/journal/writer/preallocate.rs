@@ -133,6 +133,8 @@ fn zero_range(file: &dyn DiskFile, segment: &Segment, from: u64, to: u64) -> io:
             .min(usize::try_from(to.saturating_sub(at)).unwrap_or(ZERO_CHUNK_BYTES));
         file.write_all_at(&[&ZEROS[..len]], at)?;
         at += len as u64;
+        // Otherwise this loop takes the lock again before a waiting writer wakes.
+        extent.unlock_fair();
     }
     file.sync_data()
 }

@@ -114,21 +114,16 @@ async fn a_replica_that_returns_with_given_up_batches_agrees_with_the_others() {
     }
     (1..=2).for_each(|node| cluster.start_node(node));
     for (topic, is_closed, _) in &topics[..2] {
-        wait_read(&cluster, topic, &format!("first\n{}", later(*is_closed))).await;
+        // Node 2 finds the damage in a closed segment only when it reads it. Until then, node 3 would make a majority with it.
+        let expected = format!("first\n{}", later(*is_closed));
+        wait_read_at(&cluster, topic, &["1", "2"], &expected).await;
     }
 
     cluster.start_node(3);
     for (topic, is_closed, damaged) in topics {
         let kept = if damaged == 1 { "committed\n" } else { "" };
         let expected = format!("first\n{kept}{}", later(is_closed));
-        for node in ["1", "2", "3"] {
-            let consume = ["consume", topic, "-e", "--timeout", "2", "--at", node];
-            eventually!(
-                format!("node {node} serves {topic} as the others"),
-                cluster.imprint(&consume).stdout == expected.as_bytes()
-            )
-            .await;
-        }
+        wait_read_at(&cluster, topic, &["1", "2", "3"], &expected).await;
         eventually!(
             format!("{topic} is the same everywhere"),
             cluster.imprint(&["verify", topic]).status.success()
@@ -146,5 +141,16 @@ async fn a_replica_that_returns_with_given_up_batches_agrees_with_the_others() {
             String::from_utf8_lossy(&shown.stdout).contains("committed"),
             "{shown:?}"
         );
+    }
+}
+
+async fn wait_read_at(cluster: &Cluster, topic: &str, nodes: &[&str], expected: &str) {
+    for node in nodes {
+        let consume = ["consume", topic, "-e", "--timeout", "2", "--at", node];
+        eventually!(
+            format!("node {node} serves {topic} as the others"),
+            cluster.imprint(&consume).stdout == expected.as_bytes()
+        )
+        .await;
     }
 }

@@ -88,6 +88,13 @@ build_binaries() { cargo build --locked --workspace --example produce "$@"; }
 # copy_from_image PATH: the binary of $IMAGE.
 copy_from_image() { rm -f "$1" && docker run --rm --entrypoint cat "$IMAGE" /usr/local/bin/imprint >"$1" && chmod +x "$1"; }
 
+# dockerfile_after LINE...: the Dockerfile's last stage, with these lines as its stage `build`.
+dockerfile_after() {
+  grep '^ARG RUNTIME_IMAGE' "$ROOT/Dockerfile"
+  printf '%s\n' "$@"
+  sed -n '/^FROM .*RUNTIME_IMAGE/,$p' "$ROOT/Dockerfile"
+}
+
 write_checksum() { (cd "${1%/*}" && if have sha256sum; then sha256sum "${1##*/}"; else shasum -a 256 "${1##*/}"; fi) >"$1.sha256"; }
 
 # export_released DIR COMMIT: the sources of a release, from git history.

@@ -16,11 +16,7 @@ binary=$(node/deploy/scripts/pgo-binary.sh)
 context=$(mktemp -d)
 trap 'rm -rf "$context"' EXIT
 cp "$binary" LICENSE "$context"
-{
-  grep '^ARG RUNTIME_IMAGE' Dockerfile
-  printf 'FROM %s AS build\nCOPY imprint /\n' "$RUST_IMAGE"
-  sed -n '/^FROM .*RUNTIME_IMAGE/,$p' Dockerfile
-} >"$context/Dockerfile"
+dockerfile_after "FROM $RUST_IMAGE AS build" 'COPY imprint /' >"$context/Dockerfile"
 # An attestation would make the image a list, which publish.sh could not put into its own.
 BUILDX_NO_DEFAULT_ATTESTATIONS=1 docker build --build-arg RUNTIME_IMAGE -t "$IMAGE" "$context" >&2
 node/deploy/scripts/release-archive.sh "$binary"

@@ -1,8 +1,8 @@
 //! A log's checkpoint: saves the active segment's index and the producer table, so that a start reads only what came later.
 //!
-//! Nothing is synced, so an append waits at most for a write to the page cache. A killed process leaves both files in the page cache, and the system writes them within
-//! its usual half minute. Both can be derived from the log, and a start uses them only if they match it. So a checkpoint that is lost,
-//! torn or stale costs only time.
+//! Nothing is synced, so an append waits at most for a write to the page cache. A killed process leaves both files there, and the system
+//! writes them within its usual half minute. Both can be derived from the log, and a start uses them only if they match it. So a
+//! checkpoint that is lost, torn or stale costs only time.
 //!
 //! The node takes checkpoints by the clock, which keeps their cost independent of a partition's rate.
 

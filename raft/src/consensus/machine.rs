@@ -145,7 +145,6 @@ struct MachineState {
     next_offset: u64,
     last_timestamp_us: u64,
     since_snapshot: LogGrowth,
-    roll_applied_since_last_batch: bool,
 }
 
 impl MachineState {
@@ -200,7 +199,6 @@ impl GroupMachine {
             next_offset: journal.start_offset(),
             last_timestamp_us: 0,
             since_snapshot: LogGrowth::default(),
-            roll_applied_since_last_batch: false,
         };
         let newest = files.newest().map(|place| place.pos);
         let machine = GroupMachine(Arc::new(MachineCore {
@@ -405,8 +403,9 @@ impl GroupMachine {
                 state.next_offset = batch.next_offset();
                 state.last_timestamp_us = batch.base_timestamp();
                 state.since_snapshot.bytes += batch.len();
-                // The old segment still exists if this batch was appended before the snapshot task saw the roll entry.
-                if std::mem::take(&mut state.roll_applied_since_last_batch) {
+                // A trimmed segment can go only once the next one's first batch is applied, which may be long after the trim.
+                if !self.0.has_state_machine && batch.base_offset() <= self.0.journal.start_offset()
+                {
                     self.wake_snapshot_task();
                 }
                 self.raise_high_watermark(batch.next_offset());
@@ -418,7 +417,6 @@ impl GroupMachine {
                 }
             }
             EntryPayload::Normal(AppRecord::Settings(settings)) if settings.is_roll_entry() => {
-                state.roll_applied_since_last_batch = true;
                 self.wake_snapshot_task();
                 Applied::None
             }

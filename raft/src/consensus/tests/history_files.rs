@@ -275,6 +275,23 @@ async fn a_segment_that_a_roll_entry_closes_is_adopted_without_its_zeros() {
     until_equal(&replicas).await;
 }
 
+/// So it is after a crash, which keeps the log start offset but may take the commit position back.
+#[tokio::test(start_paused = true)]
+async fn a_segment_that_is_trimmed_before_the_next_batch_is_applied_is_deleted_with_it() {
+    let cluster = TestCluster::start_on_files(3, GroupsConfig::default()).await;
+    let replicas = cluster.open_group(GROUP).await;
+    let bases = || {
+        let segments = replicas.values().flat_map(|it| it.journal().segments());
+        Vec::from_iter(segments.map(|segment| segment.base_offset))
+    };
+    write(&replicas, 16).await;
+    let trimmed = leader(&replicas).trim(16, deadline()).await;
+    trimmed.expect("a majority is up");
+    eventually!("the last segment stays", bases(), |it| *it == [8; 3]).await;
+    write(&replicas, 1).await;
+    eventually!("it is deleted", bases(), |it| *it == [16; 3]).await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_was_down_during_steps_copies_the_result() {
     let (mut cluster, mut replicas) = with_history(GroupsConfig::default()).await;

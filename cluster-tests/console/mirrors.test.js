@@ -10,6 +10,7 @@ import { promisify } from "node:util";
 import { audited } from "./audited.js";
 import { browserTests, card, column, eventually, hasCount, hasTexts, review, see } from "./browser.js";
 import { Cluster, freeAddresses, ROOT } from "./cluster.js";
+import { sentence } from "./figures.js";
 
 const test = await browserTests();
 const run = promisify(execFile);
@@ -111,6 +112,20 @@ testSites("a link that follows nothing has the findings of the dry run", async (
     column(card(page, "A switch from main now"), 3),
     expected.map((text) => `N${text.slice(1)}.`),
   );
+});
+
+testSites("a default link has the findings of the dry run", async (page, { here, source, open }) => {
+  await source.start({});
+  await source.run("topic create orders");
+  await here.run(`mirror create main --imprint ${source.env.IMPRINT_SERVER} --topics *`);
+  await open();
+  await eventually(async () => {
+    /** @type {Link} */
+    const link = JSON.parse(await here.run("mirror failover --link main --dry-run -o json")).link;
+    const planned = link.verdict.findings.map((one) => sentence(one.text));
+    assert.ok(planned.includes("Not followed: users and rights."), planned.join());
+    assert.deepEqual(await column(card(page, "A switch from main now"), 3).allTextContents(), planned);
+  });
 });
 
 testSites("a user with few rights is told what the page leaves out", async (page, { here, source, open }) => {

@@ -1,14 +1,16 @@
 //! openraft's watch channel, with one list of waiters.
 //!
 //! A replica has about twenty of these, and openraft updates several for each message. tokio's spreads its waiters over eight
-//! lists and locks them all for each update, which pays only with many threads on one channel.
+//! lists and locks them all for each update, which pays only with many threads on one channel. Here a receiver stays in the list
+//! until the next update, so a task that selects on several channels does not leave and join each for every message.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
+use std::task::{Poll, Waker};
 
 use openraft_rt::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
-use parking_lot::{RecursiveRwLock, RecursiveRwLockReadGuard};
-use tokio::sync::Notify;
+use parking_lot::{Mutex, RecursiveRwLock, RecursiveRwLockReadGuard};
 
 pub struct SmallWatch;
 
@@ -17,14 +19,25 @@ struct Shared<T> {
     version: AtomicU64,
     senders: AtomicUsize,
     receivers: AtomicUsize,
-    waiters: Notify,
+    next_receiver_id: AtomicU64,
+    /// By receiver id.
+    waiters: Mutex<Vec<(u64, Waker)>>,
     value: RecursiveRwLock<T>,
+}
+
+impl<T> Shared<T> {
+    fn wake_all(&self) {
+        for (_, waker) in self.waiters.lock().drain(..) {
+            waker.wake();
+        }
+    }
 }
 
 pub struct Sender<T>(Arc<Shared<T>>);
 
 pub struct Receiver<T> {
     shared: Arc<Shared<T>>,
+    id: u64,
     seen: u64,
 }
 
@@ -38,7 +51,8 @@ impl Watch for SmallWatch {
             version: AtomicU64::new(0),
             senders: AtomicUsize::new(1),
             receivers: AtomicUsize::new(0),
-            waiters: Notify::new(),
+            next_receiver_id: AtomicU64::new(0),
+            waiters: Mutex::default(),
             value: RecursiveRwLock::new(init),
         }));
         let receiver = sender.subscribe();
@@ -64,7 +78,7 @@ impl<T: Send + Sync> WatchSender<SmallWatch, T> for Sender<T> {
         if is_modified {
             self.0.version.fetch_add(1, SeqCst);
             drop(value);
-            self.0.waiters.notify_waiters();
+            self.0.wake_all();
         }
         is_modified
     }
@@ -79,20 +93,25 @@ impl<T: Send + Sync> WatchSender<SmallWatch, T> for Sender<T> {
 }
 
 impl<T: Send + Sync> WatchReceiver<SmallWatch, T> for Receiver<T> {
-    async fn changed(&mut self) -> Result<(), RecvError> {
-        loop {
-            let notified = self.shared.waiters.notified();
+    fn changed(&mut self) -> impl Future<Output = Result<(), RecvError>> + Send {
+        poll_fn(|context| {
+            // A sender locks this after its change, so either the change is seen here or the waker is seen there.
+            let mut waiters = self.shared.waiters.lock();
             // In this order, so that the last sender's last update is not missed.
             let is_closed = self.shared.senders.load(SeqCst) == 0;
             let version = self.shared.version.load(SeqCst);
             if std::mem::replace(&mut self.seen, version) != version {
-                return Ok(());
+                return Poll::Ready(Ok(()));
             }
             if is_closed {
-                return Err(RecvError(()));
+                return Poll::Ready(Err(RecvError(())));
             }
-            notified.await;
-        }
+            match waiters.iter_mut().find(|(id, _)| *id == self.id) {
+                Some((_, waker)) => waker.clone_from(context.waker()),
+                None => waiters.push((self.id, context.waker().clone())),
+            }
+            Poll::Pending
+        })
     }
 
     fn borrow_watched(&self) -> RecursiveRwLockReadGuard<'_, T> {
@@ -116,7 +135,7 @@ impl<T> Clone for Sender<T> {
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
         if self.0.senders.fetch_sub(1, SeqCst) == 1 {
-            self.0.waiters.notify_waiters();
+            self.0.wake_all();
         }
     }
 }
@@ -124,8 +143,11 @@ impl<T> Drop for Sender<T> {
 impl<T> Receiver<T> {
     fn new(shared: &Arc<Shared<T>>, seen: u64) -> Self {
         shared.receivers.fetch_add(1, SeqCst);
-        let shared = Arc::clone(shared);
-        Self { shared, seen }
+        let (id, shared) = (
+            shared.next_receiver_id.fetch_add(1, SeqCst),
+            Arc::clone(shared),
+        );
+        Self { shared, id, seen }
     }
 }
 
@@ -138,5 +160,6 @@ impl<T> Clone for Receiver<T> {
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         self.shared.receivers.fetch_sub(1, SeqCst);
+        self.shared.waiters.lock().retain(|(id, _)| *id != self.id);
     }
 }

@@ -305,7 +305,9 @@ pub(crate) fn encode_append(
     let entries_len: usize = bodies.iter().map(|b| ENTRY_PREFIX_LEN + b.len()).sum();
 
     // `head` ends with a four-byte entry count of zero. Rewrite that count and the envelope's size.
-    let mut parts = PartsWriter::new(head.len() + ENTRY_PREFIX_LEN);
+    let lengths = bodies.iter().flat_map(|body| &body.parts).map(Bytes::len);
+    let shared_len: usize = lengths.filter(|len| *len >= MIN_ZERO_COPY_BYTES).sum();
+    let mut parts = PartsWriter::new(head.len() + entries_len - shared_len);
     let body_len = head.len() - ENVELOPE_HEADER_LEN + entries_len;
     parts.put(&head[..2]);
     parts.put(&(body_len as u32).to_le_bytes());

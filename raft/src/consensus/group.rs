@@ -399,8 +399,8 @@ impl Group {
         deadline: Instant,
     ) -> Result<(), ProposeError> {
         if let Some(entry) = self.journal.producer_limit_entry(max) {
-            self.propose_and_wait(|| AppRecord::Void(entry.clone()), deadline)
-                .await?;
+            // Boxed, since every batch of a producer comes here.
+            Box::pin(self.propose_and_wait(|| AppRecord::Void(entry.clone()), deadline)).await?;
         }
         Ok(())
     }

@@ -164,7 +164,7 @@ impl ProposalPipeline {
         self.group.wake();
         let mut standing = self.group.leader_status(self.term);
         if standing == LeaderStatus::NeedsLeaseRenewal {
-            self.group.renew_lease(deadline).await;
+            Box::pin(self.group.renew_lease(deadline)).await;
             standing = self.group.leader_status(self.term);
         }
         match standing {

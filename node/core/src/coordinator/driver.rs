@@ -207,11 +207,13 @@ fn follow_commands(
     changed: &[TopicFacts],
     state: &ControllerState,
 ) -> Vec<Command> {
-    let gone = group
-        .topics
-        .values()
-        .filter(|topic| state.topic_was_deleted(topic.topic_id));
-    let mut gone: Vec<u64> = gone.map(|topic| topic.topic_id).collect();
+    // By name first, since a lookup by id passes over all topics.
+    let gone = group.topics.iter().filter(|(name, topic)| {
+        let now = state.topics.get(name.as_str());
+        now.is_none_or(|now| now.topic_id != topic.topic_id)
+            && state.topic_was_deleted(topic.topic_id)
+    });
+    let mut gone: Vec<u64> = gone.map(|(_, topic)| topic.topic_id).collect();
     let mut commands: Vec<Command> = Vec::new();
     let mut changed = changed.chunks(TOPICS_PER_COMMAND);
     while !gone.is_empty() || changed.len() > 0 {

@@ -44,6 +44,21 @@ enum Pass {
     Failed,
     /// A replica is to be created, and the state may be outdated.
     NeedsCurrentState,
+    /// No replica was looked at, and the next look is due after this long.
+    Skipped(Duration),
+}
+
+/// A state for which a pass found nothing to do. Most changes of the metadata touch no replica, and so need no further pass.
+struct Settled {
+    state: Arc<ControllerState>,
+    until: Instant,
+}
+
+impl Settled {
+    /// The time until a pass over `state` is due, or `None` if it is due now.
+    fn time_left(&self, state: &ControllerState, now: Instant) -> Option<Duration> {
+        (now < self.until && self.state.has_same_replicas(state)).then(|| self.until - now)
+    }
 }
 
 /// What is to be done.
@@ -127,12 +142,13 @@ pub async fn run(core: Arc<Core>, segment_bytes: u64) {
     let (mut failed_pauses, mut removals) = (0_u32, Removals::new(&core));
     let mut opens = Opens::default();
     let mut may_create = false;
+    let mut settled: Option<Settled> = None;
     loop {
         let state = Arc::clone(&states.borrow_and_update());
         let pass = apply(
             &core,
             &state,
-            (&mut opens, &mut removals),
+            (&mut opens, &mut removals, &mut settled),
             segment_bytes,
             may_create,
         )
@@ -143,6 +159,7 @@ pub async fn run(core: Arc<Core>, segment_bytes: u64) {
                 failed_pauses = 0;
                 LOOK_AGAIN_AFTER
             }
+            Pass::Skipped(left) => left,
             Pass::Failed => RETRY.after(failed_pauses),
             Pass::NeedsCurrentState => {
                 let context = CallContext::node(CATCH_UP_TIMEOUT);
@@ -180,7 +197,7 @@ async fn wait_replayed(core: &Core) {
 async fn apply(
     core: &Arc<Core>,
     state: &Arc<ControllerState>,
-    (opens, removals): (&mut Opens, &mut Removals),
+    (opens, removals, settled): (&mut Opens, &mut Removals, &mut Option<Settled>),
     segment_bytes: u64,
     may_create: bool,
 ) -> Pass {
@@ -199,6 +216,12 @@ async fn apply(
     }
     let compress = state.versions.is_on(REPLICATION_COMPRESSION);
     core.parts.peers.compress_replication(compress);
+    if let Some(last) = settled.as_ref()
+        && let Some(left) = last.time_left(state, Instant::now())
+    {
+        return Pass::Skipped(left);
+    }
+    *settled = None;
     let replicas = &core.parts.replicas;
     let partitions = btree::map(
         state
@@ -223,6 +246,7 @@ async fn apply(
             occupied.insert(GroupId(group));
         }
     }
+    let has_moved = !moved_away.is_empty();
     occupied.extend(removals.remove(moved_away).await);
     let present = Present {
         node: core.node_id(),
@@ -240,6 +264,7 @@ async fn apply(
         down.map(|one| one.group)
             .filter(|group| was_deleted(*group)),
     );
+    let is_idle = !has_moved && plan.open.is_empty() && plan.remove.is_empty();
     let wanted = plan.open.len();
     if !may_create {
         let stored = btree::set(present.stored);
@@ -263,10 +288,14 @@ async fn apply(
         return Pass::NeedsCurrentState;
     }
     core.health.note_opened();
-    match clean && opened {
-        true => Pass::Done,
-        false => Pass::Failed,
+    if !clean || !opened {
+        return Pass::Failed;
     }
+    *settled = is_idle.then(|| Settled {
+        state: Arc::clone(state),
+        until: Instant::now() + LOOK_AGAIN_AFTER,
+    });
+    Pass::Done
 }
 
 fn reassign(replicas: &dyn Replicas, partition: &PartitionRecord) {
@@ -368,6 +397,31 @@ mod tests {
         assert!(first.preferred);
         let rest = plan_with(&state, &[first.group], &[]);
         assert_eq!(rest.open, all.open[1..]);
+    }
+
+    #[test]
+    fn a_pass_is_due_when_replicas_change_or_time_is_up() {
+        let (state, now) = (with_topic(3, 2), Instant::now());
+        let settled = Settled {
+            state: Arc::new(state.clone()),
+            until: now + LOOK_AGAIN_AFTER,
+        };
+        assert_eq!(settled.time_left(&state, now), Some(LOOK_AGAIN_AFTER));
+        assert_eq!(settled.time_left(&state, settled.until), None);
+        let is_due_after = |change: fn(&mut TopicRecord)| {
+            let mut later = state.clone();
+            change(Arc::make_mut(later.topics.get_mut("t").unwrap()));
+            settled.time_left(&later, now).is_none()
+        };
+        assert!(!is_due_after(|topic| topic.settings.clear()));
+        assert!(is_due_after(|topic| topic.partitions[2]
+            .replicas
+            .truncate(1)));
+        let mut deleted = state.clone();
+        deleted.apply(Command::DeleteTopic { name: "t".into() });
+        assert_eq!(settled.time_left(&deleted, now), None);
+        // A topic can come and go between two passes.
+        assert!(!deleted.has_same_replicas(&ControllerState::default()));
     }
 
     #[test]

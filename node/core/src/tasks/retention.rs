@@ -104,14 +104,15 @@ async fn lead(core: &Core, every: Duration) {
         let changed_topics = changed_topics(&seen, &state);
         seen = state;
         if is_timed && next <= Instant::now() {
-            pass(core, &seen, |_| true).await;
+            pass(core, &seen, None, |_| true).await;
             next = Instant::now() + every;
         } else {
             let is_wanted = |visit: &Visit<'_>| {
                 changed_topics.contains(&visit.found.topic.topic_id)
                     || is_timed && visit.has_new_tail()
             };
-            pass(core, &seen, is_wanted).await;
+            let only = (!is_timed).then_some(&changed_topics);
+            pass(core, &seen, only, is_wanted).await;
         }
         Box::pin(excess.run_if_due(core)).await;
     }
@@ -126,10 +127,18 @@ fn changed_topics(before: &ControllerState, after: &ControllerState) -> BTreeSet
     changed.map(|(_, topic)| topic.topic_id).collect()
 }
 
-async fn pass(core: &Core, state: &ControllerState, wanted: impl Fn(&Visit<'_>) -> bool) {
+/// Visits the `wanted` partitions of all topics, or `only` of those with these ids.
+async fn pass(
+    core: &Core,
+    state: &ControllerState,
+    only: Option<&BTreeSet<u64>>,
+    wanted: impl Fn(&Visit<'_>) -> bool,
+) {
     let count_until = Instant::now() + COUNT_FOR;
     // What the cluster keeps for itself goes with its snapshots.
-    let topics = state.topics.values().filter(|topic| !topic.is_internal());
+    let topics = state.topics.values().filter(|topic| {
+        only.is_none_or(|ids| ids.contains(&topic.topic_id)) && !topic.is_internal()
+    });
     let looks = Vec::from_iter(topics.flat_map(all_partitions).filter_map(|found| {
         let replica = core.node.led_replica(found.group())?;
         let visit = Visit {

@@ -318,6 +318,15 @@ impl ControllerState {
         move |group| given_out.contains(&group.0) && !live.contains(&group.0)
     }
 
+    /// Whether both states have the same partitions with the same replicas, and have given out the same ids for those.
+    pub fn has_same_replicas(&self, other: &Self) -> bool {
+        let mut pairs = self.topics.values().zip(other.topics.values());
+        self.next_partition_id == other.next_partition_id
+            && self.next_replica_id == other.next_replica_id
+            && self.topics.len() == other.topics.len()
+            && pairs.all(|(a, b)| Arc::ptr_eq(a, b) || a.partitions == b.partitions)
+    }
+
     /// All partitions with their topics.
     pub fn partitions(&self) -> impl Iterator<Item = (&Arc<TopicRecord>, &PartitionRecord)> {
         self.topics

@@ -16,9 +16,6 @@ use serde_json::{Value, json};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// Each creation waits for its leaders.
-const CREATED_AT_A_TIME: usize = 16;
-
 /// `imprint apply`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -193,7 +190,7 @@ async fn take_steps(context: &Context, entries: &mut [Entry]) -> Failures {
             .filter(|one| one.difference.step.is_some()),
     );
     for run in due.chunk_by_mut(|one, next| one.creates_topic() && next.creates_topic()) {
-        for some in run.chunks_mut(CREATED_AT_A_TIME) {
+        for some in run.chunks_mut(topic::TOPICS_AT_A_TIME) {
             let mut steps = Vec::new();
             for step in some.iter().filter_map(|one| one.difference.step.as_ref()) {
                 steps.push(super::take_step(context, step));

@@ -6,6 +6,7 @@ use crate::cli::context::Context;
 use crate::cli::exit::{CliError, ExitStatus, several};
 use crate::cli::output;
 use clap::Args;
+use futures_util::future::join_all;
 use imprint_client::v1::{self, FileDifference, FileSection, file_step::Kind};
 use imprint_node_base::support::btree;
 use imprint_node_base::support::suggest::suggest;
@@ -30,6 +31,30 @@ pub struct ApplyArgs {
     /// Do not ask before --prune resets a setting, or a change deletes stored messages
     #[arg(long, short = 'y')]
     yes: bool,
+}
+
+/// A topic of the file.
+struct Listed {
+    name: String,
+    differences: Vec<FileDifference>,
+}
+
+impl Listed {
+    /// Whether it only needs to be created, which asks no question.
+    fn is_new(&self) -> bool {
+        let [only] = &self.differences[..] else {
+            return false;
+        };
+        let step = only.step.as_ref();
+        only.risks.is_empty()
+            && step.is_some_and(|step| matches!(step.kind, Some(Kind::CreateTopic(_))))
+    }
+}
+
+/// Splits the topics into those that are applied together: new ones that follow each other. Any other is applied alone.
+fn rounds(listed: &[Listed]) -> Vec<&[Listed]> {
+    let runs = listed.chunk_by(|one, next| one.is_new() && next.is_new());
+    Vec::from_iter(runs.flat_map(|run| run.chunks(super::TOPICS_AT_A_TIME)))
 }
 
 /// What was done to one topic.
@@ -57,31 +82,44 @@ pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CliError> {
         by_name.entry(one.name.clone()).or_default().push(one);
     }
     let (mut values, mut text, mut failures) = (Vec::new(), String::new(), Vec::new());
-    for name in &names {
-        let (differences, mut done) = (by_name.remove(name).unwrap_or_default(), Done::default());
-        let unlisted: Settings = btree::map(differences.iter().flat_map(|it| it.unlisted.clone()));
-        let result = apply(context, &differences, &args, &mut done).await;
-        let Done { changes, warnings } = done;
-        super::warn(&warnings);
-        let error = result.as_ref().err().map(ToString::to_string);
-        let lead = if args.dry_run { "dry run: " } else { "" };
-        let kept = describe_kept(unlisted.clone());
-        for line in changes.iter().chain(&kept) {
-            text.push_str(&format!("{lead}topic {name}: {line}\n"));
+    let listed = Vec::from_iter(names.iter().map(|name| Listed {
+        name: name.clone(),
+        differences: by_name.remove(name).unwrap_or_default(),
+    }));
+    for round in rounds(&listed) {
+        let mut all_done = Vec::from_iter(round.iter().map(|_| Done::default()));
+        let mut steps = Vec::new();
+        for (topic, done) in round.iter().zip(&mut all_done) {
+            steps.push(apply(context, &topic.differences, &args, done));
         }
-        if changes.is_empty() && kept.is_empty() && error.is_none() {
-            text.push_str(&format!("topic {name}: up to date\n"));
-        }
-        values.push(
+        let results = join_all(steps).await;
+        let mut is_down = false;
+        for ((topic, done), result) in round.iter().zip(all_done).zip(results) {
+            let Listed { name, differences } = topic;
+            let unlisted: Settings =
+                btree::map(differences.iter().flat_map(|it| it.unlisted.clone()));
+            let Done { changes, warnings } = done;
+            super::warn(&warnings);
+            let error = result.as_ref().err().map(ToString::to_string);
+            let lead = if args.dry_run { "dry run: " } else { "" };
+            let kept = describe_kept(unlisted.clone());
+            for line in changes.iter().chain(&kept) {
+                text.push_str(&format!("{lead}topic {name}: {line}\n"));
+            }
+            if changes.is_empty() && kept.is_empty() && error.is_none() {
+                text.push_str(&format!("topic {name}: up to date\n"));
+            }
+            values.push(
             json!({ "name": name, "changes": changes, "unlisted": unlisted, "warnings": warnings, "error": error, "dry_run": args.dry_run }),
         );
-        if let Err(error) = result {
-            let is_down = error.status() == ExitStatus::Unavailable;
-            failures.push((format!("topic {name}"), error));
-            // Each further topic would wait as long.
-            if is_down {
-                break;
+            if let Err(error) = result {
+                is_down |= error.status() == ExitStatus::Unavailable;
+                failures.push((format!("topic {name}"), error));
             }
+        }
+        // Each further topic would wait as long.
+        if is_down {
+            break;
         }
     }
     output::document(context.format, &Value::Array(values), || text)?;
@@ -188,4 +226,36 @@ fn shown(all: &Settings) -> String {
         .iter()
         .map(|(name, value)| format!("{name}={}", settings::show(name, value)));
     output::joined(pairs, " ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::topic::TOPICS_AT_A_TIME;
+
+    fn listed(kind: Kind, risks: Vec<String>) -> Listed {
+        let difference = FileDifference {
+            step: Some(v1::FileStep {
+                kind: Some(kind),
+                ..Default::default()
+            }),
+            risks,
+            ..Default::default()
+        };
+        Listed {
+            name: String::new(),
+            differences: vec![difference],
+        }
+    }
+
+    #[test]
+    fn only_new_topics_are_applied_together() {
+        let new = |risks| listed(Kind::CreateTopic(Default::default()), risks);
+        let changed = || listed(Kind::UpdateTopic(Default::default()), Vec::new());
+        let mut all = vec![changed(), changed()];
+        all.extend((0..TOPICS_AT_A_TIME + 2).map(|_| new(Vec::new())));
+        all.extend([new(vec!["a risk".to_owned()]), new(Vec::new())]);
+        let sizes = Vec::from_iter(rounds(&all).iter().map(|round| round.len()));
+        assert_eq!(sizes, [1, 1, TOPICS_AT_A_TIME, 2, 1, 1]);
+    }
 }

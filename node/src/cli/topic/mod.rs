@@ -14,6 +14,7 @@ use super::exit::{CliError, several};
 use super::output::{self, table};
 use super::{plan, units};
 use clap::{ArgGroup, Args, Subcommand};
+use futures_util::future::join_all;
 use imprint_client::v1::change::Kind;
 use imprint_client::{ClientError, Code, NewTopic, v1};
 use imprint_node_base::failure::Reason;
@@ -23,6 +24,9 @@ use imprint_node_state::retention::format;
 use imprint_proto::limits::MAX_PARTITIONS_PER_TOPIC;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+
+/// Topics that are created or deleted together. Each waits for the controller, and a new one also for its leaders.
+pub(super) const TOPICS_AT_A_TIME: usize = 16;
 
 /// What to do with topics.
 #[derive(Debug, Subcommand)]
@@ -363,8 +367,13 @@ async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), CliError> {
     super::mirror::warn_before_deletion(context, &args.names).await;
     let mut results = Vec::new();
     if args.yes {
-        for name in &args.names {
-            results.push(context.admin().delete_topic(name).await);
+        let admin = context.admin();
+        for some in args.names.chunks(TOPICS_AT_A_TIME) {
+            let mut deletions = Vec::new();
+            for name in some {
+                deletions.push(admin.delete_topic(name));
+            }
+            results.extend(join_all(deletions).await);
         }
     } else {
         let names = args.names.iter().cloned();

@@ -3,7 +3,8 @@
 use imprint_node_base::failure::{Failure, Reason};
 use imprint_node_state::controller::{ControllerState, PartitionRecord, TopicRecord};
 use imprint_proto::ids::{GroupId, NodeId};
-use std::sync::Arc;
+use parking_lot::Mutex;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// A partition that exists, with its topic.
 #[derive(Debug, Clone)]
@@ -58,5 +59,60 @@ impl Found {
             there.join(", ")
         );
         Err(Failure::new(Reason::NotAReplica, message))
+    }
+}
+
+/// Finds a partition by its Raft group without a pass over all. Each entry is checked against the caller's state, so none is ever
+/// invalidated.
+#[derive(Default)]
+pub(crate) struct PartitionIndex(Mutex<BTreeMap<GroupId, Found>>);
+
+impl PartitionIndex {
+    /// The partition's topic in `state`, and its index there.
+    pub fn find<'a>(
+        &self,
+        state: &'a ControllerState,
+        group: GroupId,
+    ) -> Option<(&'a TopicRecord, u32)> {
+        let mut known = self.0.lock();
+        if let Some(found) = known.get(&group)
+            && found.current(state).is_some()
+        {
+            let topic = state.topics.get(&found.topic.name)?;
+            return Some((&**topic, found.index));
+        }
+        let mut partitions = state.indexed_partitions();
+        let (topic, index, _) = partitions.find(|(.., one)| one.partition_id == group.0)?;
+        known.clear();
+        for topic in state.topics.values() {
+            for (index, partition) in (0..).zip(&topic.partitions) {
+                let topic = Arc::clone(topic);
+                known.insert(GroupId(partition.partition_id), Found { topic, index });
+            }
+        }
+        Some((topic, index))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::samples::with_topic;
+    use imprint_node_state::controller::Command;
+
+    #[test]
+    fn the_index_answers_by_the_given_state() {
+        let (index, mut state) = (PartitionIndex::default(), with_topic(3, 1));
+        let find = |state: &ControllerState, group| {
+            let found = index.find(state, GroupId(group));
+            found.map(|(topic, index)| (topic.replication, index))
+        };
+        assert_eq!(find(&state, 3), Some((1, 2)));
+        assert_eq!(find(&state, 1), Some((1, 0)));
+        assert_eq!(find(&state, 4), None);
+        assert_eq!(find(&with_topic(4, 2), 1), Some((2, 0)));
+        assert_eq!(find(&with_topic(4, 2), 4), Some((2, 3)));
+        state.apply(Command::DeleteTopic { name: "t".into() });
+        assert_eq!(find(&state, 1), None);
     }
 }

@@ -6,7 +6,7 @@ pub(crate) mod read_limits;
 mod runtime_delays;
 mod tenants;
 
-use super::{CONTROLLER, CoreParts, access::Access};
+use super::{CONTROLLER, CoreParts, access::Access, found::PartitionIndex};
 use imprint_node_base::{
     config::{Limits, Settings, keys},
     failure::{Failure, Reason},
@@ -53,6 +53,7 @@ pub struct LocalNode {
     pub mirrors: mirror_board::Board,
     /// The tenants that this node has found full while the controller does not answer. By revision, so a new limit holds at once.
     pub(crate) overrun_tenants: RwLock<BTreeSet<u64>>,
+    pub(crate) partition_index: PartitionIndex,
     pub turns: Turns,
     pub(crate) read_limits: ReadLimits,
     pub runtime_delays: runtime_delays::RuntimeDelays,
@@ -89,6 +90,7 @@ impl LocalNode {
             tiering: Default::default(),
             mirrors: Default::default(),
             overrun_tenants: RwLock::default(),
+            partition_index: PartitionIndex::default(),
             turns: Turns::default(),
             read_limits: ReadLimits::new(settings),
             runtime_delays: Default::default(),

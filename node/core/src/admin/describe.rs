@@ -176,9 +176,8 @@ impl Admin {
             false => Ok(None),
         };
         let state = self.node.controller();
-        let mut partitions = state.indexed_partitions();
-        let topic = partitions.find(|(.., partition)| partition.partition_id == group.0);
-        let retention = topic.map_or_else(Default::default, |(topic, index, _)| {
+        let topic = self.node.partition_index.find(&state, group);
+        let retention = topic.map_or_else(Default::default, |(topic, index)| {
             (
                 Retention::of(&topic.settings),
                 SourceRules::of(&state, (topic, index), replica),

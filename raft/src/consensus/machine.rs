@@ -428,6 +428,10 @@ impl GroupMachine {
             }
             EntryPayload::Blank => {
                 state.machine.reached(log_pos(&id));
+                // The new leader may have truncated the only batch after a roll entry.
+                if !self.0.has_state_machine {
+                    self.wake_snapshot_task();
+                }
                 Applied::None
             }
             _ => Applied::None,

@@ -1,7 +1,7 @@
 //! Takes a snapshot when one is due, then purges the Raft entries that it covers.
 //!
-//! One task per replica. It runs when a trim, a roll entry or the first retained batch is applied or the state has grown,
-//! and once at start-up to finish interrupted work: a snapshot without its purge, or a purge without its record.
+//! One task per replica. It runs when the state has grown, or an applied entry may let a segment go: a trim, a roll entry, the first
+//! retained batch or a term's start. It also runs at start-up, to finish a snapshot without its purge or a purge without its record.
 //!
 //! openraft purges only up to the last snapshot that its core knows, so the task waits for that. [`super::machine`]
 //! decides how far to purge. openraft defers a purge while a lagging follower still needs the entries, and forgets it if the

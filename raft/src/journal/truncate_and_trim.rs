@@ -191,6 +191,8 @@ impl Journal {
             Work::AppendToStateLog(vec![begin]),
             Work::FileOp(Box::new(files)),
             Work::AppendToStateLog(vec![Record::CutDone { group: self.group }]),
+            // A truncated batch may have been all that kept the last segment.
+            Work::Plan(Box::new(|journal| Ok(journal.plan_due_deletion()))),
         ])
     }
 
@@ -276,6 +278,15 @@ impl Journal {
         }])];
         work.extend(self.drop_trimmed_and_purged_segments());
         work
+    }
+
+    /// As [`Journal::drop_trimmed_and_purged_segments`], but plans nothing unless there is such a segment.
+    pub(super) fn plan_due_deletion(&self) -> Vec<Work> {
+        let is_due = self.inner.lock().metadata.deletable_segment_count() > 0;
+        match is_due {
+            true => self.drop_trimmed_and_purged_segments(),
+            false => Vec::new(),
+        }
     }
 
     /// Removes the segments that are both trimmed and purged, and the control entries that only they needed. Returns the disk

@@ -76,14 +76,16 @@ fn the_last_segment_stays_while_it_holds_a_message() {
 }
 
 #[test]
-fn a_second_roll_entry_deletes_the_segment_that_a_truncated_batch_kept() {
+fn a_truncation_deletes_the_segment_that_its_batch_kept() {
     let disk = SimDisk::new();
     let journal = open_sim(&disk, small()).journal;
     let end = fill_and_roll(&journal);
     now(journal.trim(end)).unwrap();
     append_ok(&journal, vec![admit(1, NEXT_INDEX, 1)]);
     now(journal.purge(at(1, ROLL_INDEX))).unwrap();
+    assert_eq!(segment_files(&disk), 2);
     now(journal.truncate_after(Some(NEXT_INDEX - 1))).unwrap();
+    assert_eq!(segment_files(&disk), 0);
     append_ok(&journal, vec![settings(NEXT_INDEX, Some(0))]);
     expire(&journal, end).unwrap();
     assert_eq!(segment_files(&disk), 0);

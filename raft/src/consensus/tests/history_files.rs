@@ -293,6 +293,24 @@ async fn a_segment_that_is_trimmed_before_the_next_batch_is_applied_is_deleted_w
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_trimmed_segment_is_deleted_once_the_batch_after_it_is_truncated() {
+    let cluster = TestCluster::start_on_files(3, GroupsConfig::default()).await;
+    let replicas = cluster.open_group(GROUP).await;
+    write(&replicas, 4).await;
+    let (&node, old) = replicas.iter().find(|(_, it)| it.is_leader()).expect("one");
+    close_by_roll_entry(old).await;
+    cluster.cut_off(node);
+    let lost = old.propose(batch(GROUP, b"lost"), None, deadline()).await;
+    assert!(lost.is_err() && old.journal().next_offset() == 5);
+    old.journal().trim(4).await.expect("the disk works");
+    let mut others = replicas.clone();
+    others.remove(&node);
+    elected(&others).await;
+    cluster.heal(node);
+    eventually!("it is deleted", old.journal().segments().is_empty()).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_follower_that_was_down_during_steps_copies_the_result() {
     let (mut cluster, mut replicas) = with_history(GroupsConfig::default()).await;
     let (away, _) = follower(&replicas);

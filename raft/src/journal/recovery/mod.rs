@@ -280,11 +280,7 @@ impl Journal {
 
     /// Finishes deleting the segments that are both trimmed and purged (recovery row p).
     fn finish_trim(&self) -> Result<(), OpenError> {
-        let has_expired = self.inner.lock().metadata.deletable_segment_count() > 0;
-        if !has_expired {
-            return Ok(());
-        }
-        for work in self.drop_trimmed_and_purged_segments() {
+        for work in self.plan_due_deletion() {
             let done = match work {
                 Work::AppendToStateLog(records) => self.owner.record_blocking(records),
                 Work::FileOp(act) => act(self),

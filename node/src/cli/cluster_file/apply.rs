@@ -189,7 +189,9 @@ async fn take_steps(context: &Context, entries: &mut [Entry]) -> Failures {
             .iter_mut()
             .filter(|one| one.difference.step.is_some()),
     );
-    for run in due.chunk_by_mut(|one, next| one.creates_topic() && next.creates_topic()) {
+    for run in
+        due.chunk_by_mut(|one, next| one.creates_narrow_topic() && next.creates_narrow_topic())
+    {
         for some in run.chunks_mut(topic::TOPICS_AT_A_TIME) {
             let mut steps = Vec::new();
             for step in some.iter().filter_map(|one| one.difference.step.as_ref()) {
@@ -262,9 +264,9 @@ impl Entry {
         self.status() != "same"
     }
 
-    fn creates_topic(&self) -> bool {
+    fn creates_narrow_topic(&self) -> bool {
         let step = self.difference.step.as_ref();
-        step.is_some_and(|step| matches!(step.kind, Some(Kind::CreateTopic(_))))
+        step.is_some_and(topic::creates_narrow_topic)
     }
 
     /// Its sign, and its name in JSON.

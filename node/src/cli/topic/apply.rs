@@ -45,9 +45,7 @@ impl Listed {
         let [only] = &self.differences[..] else {
             return false;
         };
-        let step = only.step.as_ref();
-        only.risks.is_empty()
-            && step.is_some_and(|step| matches!(step.kind, Some(Kind::CreateTopic(_))))
+        only.risks.is_empty() && only.step.as_ref().is_some_and(super::creates_narrow_topic)
     }
 }
 
@@ -255,7 +253,12 @@ mod tests {
         let mut all = vec![changed(), changed()];
         all.extend((0..TOPICS_AT_A_TIME + 2).map(|_| new(Vec::new())));
         all.extend([new(vec!["a risk".to_owned()]), new(Vec::new())]);
+        let wide = v1::CreateTopicRequest {
+            partitions: 1001,
+            ..Default::default()
+        };
+        all.push(listed(Kind::CreateTopic(wide), Vec::new()));
         let sizes = Vec::from_iter(rounds(&all).iter().map(|round| round.len()));
-        assert_eq!(sizes, [1, 1, TOPICS_AT_A_TIME, 2, 1, 1]);
+        assert_eq!(sizes, [1, 1, TOPICS_AT_A_TIME, 2, 1, 1, 1]);
     }
 }

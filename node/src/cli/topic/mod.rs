@@ -19,7 +19,7 @@ use imprint_client::v1::change::Kind;
 use imprint_client::{ClientError, Code, NewTopic, v1};
 use imprint_node_base::failure::Reason;
 use imprint_node_state::controller::redundancy;
-use imprint_node_state::controller::settings::{self, ROWS, TRANSACTIONS};
+use imprint_node_state::controller::settings::{self, MAX_NARROW_PARTITIONS, ROWS, TRANSACTIONS};
 use imprint_node_state::retention::format;
 use imprint_proto::limits::MAX_PARTITIONS_PER_TOPIC;
 use serde_json::{Value, json};
@@ -27,6 +27,11 @@ use std::collections::BTreeMap;
 
 /// Topics that are created or deleted together. Each waits for the controller, and a new one also for its leaders.
 pub(super) const TOPICS_AT_A_TIME: usize = 16;
+
+/// Whether the step creates a topic, and may do so beside others. A node checks its open-file limit for one wide topic at a time.
+pub(super) fn creates_narrow_topic(step: &v1::FileStep) -> bool {
+    matches!(&step.kind, Some(v1::file_step::Kind::CreateTopic(new)) if new.partitions <= MAX_NARROW_PARTITIONS)
+}
 
 /// What to do with topics.
 #[derive(Debug, Subcommand)]

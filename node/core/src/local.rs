@@ -329,12 +329,10 @@ impl LocalNode {
             return "the controller".to_owned();
         }
         let state = self.controller();
-        let found = state.topics.values().find_map(|topic| {
-            let mut partitions = topic.partitions.iter();
-            let index = partitions.position(|partition| partition.partition_id == group.0)?;
-            Some(format!("{}/{index}", topic.name))
-        });
-        found.unwrap_or_else(|| format!("partition {group}"))
+        match self.partition_index.find(&state, group) {
+            Some((topic, index)) => format!("{}/{index}", topic.name),
+            None => format!("partition {group}"),
+        }
     }
 
     pub fn is_alive(&self, node: NodeId) -> bool {

@@ -53,17 +53,10 @@ impl Admin {
         let state = replica.history().map(|at| (at.catalog(), at.status()));
         let (manifest, status) = state.unwrap_or_default();
         let (controller, tier) = (self.node.controller(), replica.tier_status());
-        let mut tiered = controller
-            .topics
-            .values()
-            .filter(|topic| may_have_objects(&topic.settings));
-        let tiered = tiered.find(|topic| {
-            topic
-                .partitions
-                .iter()
-                .any(|one| one.partition_id == group.0)
-        });
-        let uploads = tiered.is_some_and(|topic| wants_uploads(topic));
+        let topic = self.node.partition_index.find(&controller, group);
+        let tiered = topic.map(|(topic, _)| topic);
+        let tiered = tiered.filter(|topic| may_have_objects(&topic.settings));
+        let uploads = tiered.is_some_and(wants_uploads);
         // A tiered partition may lag before it has a manifest.
         if manifest.last.is_none() && !uploads {
             return v1::ReplicaHistory::default();

@@ -404,10 +404,7 @@ impl GroupMachine {
                 state.last_timestamp_us = batch.base_timestamp();
                 state.since_snapshot.bytes += batch.len();
                 // A trimmed segment can go only once the next one's first batch is applied, which may be long after the trim.
-                if !self.0.has_state_machine && batch.base_offset() <= self.0.journal.start_offset()
-                {
-                    self.wake_snapshot_task();
-                }
+                self.wake_if_trimmed_upto(batch.base_offset());
                 self.raise_high_watermark(batch.next_offset());
                 Applied::Batch {
                     base_offset: batch.base_offset(),
@@ -429,9 +426,7 @@ impl GroupMachine {
             EntryPayload::Blank => {
                 state.machine.reached(log_pos(&id));
                 // The new leader may have truncated the only batch after a roll entry.
-                if !self.0.has_state_machine {
-                    self.wake_snapshot_task();
-                }
+                self.wake_if_trimmed_upto(state.next_offset);
                 Applied::None
             }
             _ => Applied::None,
@@ -498,6 +493,13 @@ impl GroupMachine {
 
     pub(super) fn wake_snapshot_task(&self) {
         self.0.snapshot_due.notify_one();
+    }
+
+    /// Wakes a data partition's snapshot task if there are messages below `offset`, and all are trimmed.
+    fn wake_if_trimmed_upto(&self, offset: u64) {
+        if !self.0.has_state_machine && (1..=self.0.journal.start_offset()).contains(&offset) {
+            self.wake_snapshot_task();
+        }
     }
 
     /// Whether a snapshot is due: the log has grown enough, or a data partition's snapshot point has advanced.

@@ -340,6 +340,45 @@ async fn a_node_that_is_killed_between_trim_snapshot_and_purge_starts_again() {
     assert!(trimmed > 0 && acked > 100, "{trimmed} {acked}");
 }
 
+/// A roll entry's snapshot is written before the commit position that covers it is saved.
+#[tokio::test(start_paused = true)]
+async fn a_replica_opens_after_a_power_cut_anywhere_between_roll_entry_and_purge() {
+    let settle = || tokio::time::sleep(Duration::from_millis(300));
+    let roll = RollSettings {
+        segment_bytes: SEGMENT_BYTES,
+        segment_span_us: Some(0),
+    };
+    for n in 1.. {
+        let disk = SimDisk::new();
+        let mut cluster = TestCluster::start_on(1, GroupsConfig::default(), |_| io_on(&disk)).await;
+        let replicas = cluster.open_group(GROUP).await;
+        let end = write(&replicas, 2).await;
+        let group = leader(&replicas);
+        group.trim(end, deadline()).await.expect("committed");
+        settle().await;
+
+        let off_at = disk.changes() + n;
+        disk.power_off_at(off_at);
+        let _ = group.change_roll(roll, deadline()).await;
+        settle().await;
+        if disk.changes() < off_at {
+            assert!(bases(&group).is_empty(), "the purge is complete");
+            break;
+        }
+        drop((group, replicas));
+        cluster.kill(1).await;
+        disk.crash(n, Loss::DropAll);
+
+        cluster.revive(1, io_on(&disk)).await;
+        let opened = cluster
+            .open_replica(GROUP, 1, |_| Box::new(NoMachine))
+            .await;
+        let group = opened.unwrap_or_else(|error| panic!("power off at {n}: {error}"));
+        let offsets = (group.journal().start_offset(), group.commit_offset());
+        assert_eq!(offsets, (end, end), "power off at {n}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn what_a_stop_left_undone_is_done_at_the_next_start() {
     let mut cluster = TestCluster::start(1, GroupsConfig::default()).await;

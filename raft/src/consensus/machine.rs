@@ -9,6 +9,7 @@
 //! * The manifest covers every applied entry, durably, so no purge can lose one.
 //! * A data partition resumes at its saved commit position; a state machine replays from its snapshot. Neither is ever ahead
 //!   of the synced journal.
+//! * Neither resumes before its snapshot. openraft would install it while starting, and then read the entries that this purged.
 //! * A snapshot file that is ahead of the journal is an installation that a crash interrupted. It is completed before Raft
 //!   reads the log.
 //! * An unusable snapshot file leads to a longer replay, or to an error that names the file.
@@ -229,6 +230,13 @@ impl GroupMachine {
         let journal = &self.0.journal;
         if let Some((_, snap)) = found.valid.first() {
             self.finish_install(snap).await?;
+            // The commit position is saved in the background, so it may be behind the snapshot.
+            let at = log_pos(&snap.last);
+            if journal.committed() < Some(at) {
+                journal.note_committed(at);
+                // A leader's snapshot may cover trims that were not applied here.
+                journal.follow_trims().await?;
+            }
             // Retention may have deleted every batch, so the last timestamp must come from the snapshot.
             journal.note_stamp(snap.last_timestamp_us);
         }

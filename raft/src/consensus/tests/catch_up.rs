@@ -127,3 +127,35 @@ async fn a_history_file_that_is_written_during_a_move_is_not_throttled() {
     run_merge(&leading).await.expect("a majority is up");
     until_equal(&replicas).await;
 }
+
+/// No node comes back, so only the replica itself can wake the leader.
+#[tokio::test(start_paused = true)]
+async fn a_voter_or_learner_that_lost_its_commit_position_gets_it_from_a_sleeping_leader() {
+    let cluster = TestCluster::start(4, config()).await;
+    let replicas = open_with_spare_replica(&cluster).await;
+    let leading = leader(&replicas);
+    add_learner(&replicas).await;
+    write(&leading, 1).await;
+    let earlier = leading.journal().committed().expect("one batch");
+    write(&leading, 1).await;
+    all_commit(&replicas, 2).await;
+
+    let replica = |node: u64| cluster.nodes[&node].groups.get(GROUP).expect("it is open");
+    for node in [follower(&replicas).0, 4] {
+        eventually!("all sleep", (1..=4).all(|id| replica(id).is_asleep())).await;
+        let (groups, old) = (&cluster.nodes[&node].groups, replica(node));
+        let reopened = groups.reopen_after(&old, async |_| {
+            groups.state_log.note_committed(GROUP, earlier);
+            groups.state_log.append_synced(Vec::new()).await
+        });
+        reopened.await.expect("its files are whole");
+        assert_eq!(replica(node).commit_offset(), 1);
+        eventually!(
+            within = Duration::from_secs(5),
+            format!("node {node} learns the commit position"),
+            replica(node).commit_offset(),
+            |it| *it == 2
+        )
+        .await;
+    }
+}

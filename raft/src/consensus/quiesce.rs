@@ -295,8 +295,12 @@ impl Group {
     /// Whether this replica needs a leader to contact it: it may not campaign, and has not caught up since it opened. A quiesced
     /// leader sends nothing.
     fn needs_leader_contact(&self) -> bool {
-        !self.may_lead()
-            && self.with_metrics(|m| m.state != ServerState::Leader && !self.has_been_up_to_date(m))
+        let may_lead = self.may_lead();
+        self.with_metrics(|m| {
+            let mut learners = m.membership_config.membership().learner_ids();
+            let may_campaign = may_lead && !learners.any(|id| id == self.replica);
+            !may_campaign && m.state != ServerState::Leader && !self.has_been_up_to_date(m)
+        })
     }
 
     /// A replica can lose its leader in its sleep: a transfer times out, or a late reply brings a higher vote. The others may

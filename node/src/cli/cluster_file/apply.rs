@@ -189,32 +189,28 @@ async fn take_steps(context: &Context, entries: &mut [Entry]) -> Failures {
             .iter_mut()
             .filter(|one| one.difference.step.is_some()),
     );
-    for run in
-        due.chunk_by_mut(|one, next| one.creates_narrow_topic() && next.creates_narrow_topic())
-    {
-        for some in run.chunks_mut(topic::TOPICS_AT_A_TIME) {
-            let mut steps = Vec::new();
-            for step in some.iter().filter_map(|one| one.difference.step.as_ref()) {
-                steps.push(super::take_step(context, step));
-            }
-            let results = join_all(steps).await;
-            for (entry, result) in some.iter_mut().zip(results) {
-                match result {
-                    Ok(mut warnings) => {
-                        warnings.retain(|it| !entry.difference.warnings.contains(it));
-                        topic::warn(&warnings);
-                        entry.difference.warnings.extend(warnings);
-                        entry.is_applied = true;
-                    }
-                    Err(error) => {
-                        entry.error = Some(error.to_string());
-                        failures.push((entry.title(), error.into()));
-                    }
+    for round in topic::rounds(&mut due, |one| one.creates_narrow_topic()) {
+        let mut steps = Vec::new();
+        for step in round.iter().filter_map(|one| one.difference.step.as_ref()) {
+            steps.push(super::take_step(context, step));
+        }
+        let results = join_all(steps).await;
+        for (entry, result) in round.iter_mut().zip(results) {
+            match result {
+                Ok(mut warnings) => {
+                    warnings.retain(|it| !entry.difference.warnings.contains(it));
+                    topic::warn(&warnings);
+                    entry.difference.warnings.extend(warnings);
+                    entry.is_applied = true;
+                }
+                Err(error) => {
+                    entry.error = Some(error.to_string());
+                    failures.push((entry.title(), error.into()));
                 }
             }
-            if !failures.is_empty() {
-                return failures;
-            }
+        }
+        if !failures.is_empty() {
+            break;
         }
     }
     failures

@@ -37,6 +37,7 @@ pub struct ApplyArgs {
 struct Listed {
     name: String,
     differences: Vec<FileDifference>,
+    done: Done,
 }
 
 impl Listed {
@@ -47,12 +48,24 @@ impl Listed {
         };
         only.risks.is_empty() && only.step.as_ref().is_some_and(super::creates_narrow_topic)
     }
-}
 
-/// Splits the topics into those that are applied together: new ones that follow each other. Any other is applied alone.
-fn rounds(listed: &[Listed]) -> Vec<&[Listed]> {
-    let runs = listed.chunk_by(|one, next| one.is_new() && next.is_new());
-    Vec::from_iter(runs.flat_map(|run| run.chunks(super::TOPICS_AT_A_TIME)))
+    /// Prints its warnings, adds its lines to `text`, and returns its JSON.
+    fn report(&self, error: Option<&CliError>, dry_run: bool, text: &mut String) -> Value {
+        let (name, Done { changes, warnings }) = (&self.name, &self.done);
+        let unlisted: Settings =
+            btree::map(self.differences.iter().flat_map(|it| it.unlisted.clone()));
+        super::warn(warnings);
+        let error = error.map(ToString::to_string);
+        let lead = if dry_run { "dry run: " } else { "" };
+        let kept = describe_kept(unlisted.clone());
+        for line in changes.iter().chain(&kept) {
+            text.push_str(&format!("{lead}topic {name}: {line}\n"));
+        }
+        if changes.is_empty() && kept.is_empty() && error.is_none() {
+            text.push_str(&format!("topic {name}: up to date\n"));
+        }
+        json!({ "name": name, "changes": changes, "unlisted": unlisted, "warnings": warnings, "error": error, "dry_run": dry_run })
+    }
 }
 
 /// What was done to one topic.
@@ -80,39 +93,23 @@ pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CliError> {
         by_name.entry(one.name.clone()).or_default().push(one);
     }
     let (mut values, mut text, mut failures) = (Vec::new(), String::new(), Vec::new());
-    let listed = Vec::from_iter(names.iter().map(|name| Listed {
+    let mut listed = Vec::from_iter(names.iter().map(|name| Listed {
         name: name.clone(),
         differences: by_name.remove(name).unwrap_or_default(),
+        done: Done::default(),
     }));
-    for round in rounds(&listed) {
-        let mut all_done = Vec::from_iter(round.iter().map(|_| Done::default()));
+    for round in super::rounds(&mut listed, Listed::is_new) {
         let mut steps = Vec::new();
-        for (topic, done) in round.iter().zip(&mut all_done) {
-            steps.push(apply(context, &topic.differences, &args, done));
+        for topic in round.iter_mut() {
+            steps.push(apply(context, &topic.differences, &args, &mut topic.done));
         }
         let results = join_all(steps).await;
         let mut is_down = false;
-        for ((topic, done), result) in round.iter().zip(all_done).zip(results) {
-            let Listed { name, differences } = topic;
-            let unlisted: Settings =
-                btree::map(differences.iter().flat_map(|it| it.unlisted.clone()));
-            let Done { changes, warnings } = done;
-            super::warn(&warnings);
-            let error = result.as_ref().err().map(ToString::to_string);
-            let lead = if args.dry_run { "dry run: " } else { "" };
-            let kept = describe_kept(unlisted.clone());
-            for line in changes.iter().chain(&kept) {
-                text.push_str(&format!("{lead}topic {name}: {line}\n"));
-            }
-            if changes.is_empty() && kept.is_empty() && error.is_none() {
-                text.push_str(&format!("topic {name}: up to date\n"));
-            }
-            values.push(
-            json!({ "name": name, "changes": changes, "unlisted": unlisted, "warnings": warnings, "error": error, "dry_run": args.dry_run }),
-        );
+        for (topic, result) in round.iter().zip(results) {
+            values.push(topic.report(result.as_ref().err(), args.dry_run, &mut text));
             if let Err(error) = result {
                 is_down |= error.status() == ExitStatus::Unavailable;
-                failures.push((format!("topic {name}"), error));
+                failures.push((format!("topic {}", topic.name), error));
             }
         }
         // Each further topic would wait as long.
@@ -229,7 +226,7 @@ fn shown(all: &Settings) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::topic::TOPICS_AT_A_TIME;
+    use crate::cli::topic::{TOPICS_AT_A_TIME, rounds};
 
     fn listed(kind: Kind, risks: Vec<String>) -> Listed {
         let difference = FileDifference {
@@ -243,6 +240,7 @@ mod tests {
         Listed {
             name: String::new(),
             differences: vec![difference],
+            done: Done::default(),
         }
     }
 
@@ -258,7 +256,8 @@ mod tests {
             ..Default::default()
         };
         all.push(listed(Kind::CreateTopic(wide), Vec::new()));
-        let sizes = Vec::from_iter(rounds(&all).iter().map(|round| round.len()));
+        let together = rounds(&mut all, Listed::is_new);
+        let sizes = Vec::from_iter(together.iter().map(|round| round.len()));
         assert_eq!(sizes, [1, 1, TOPICS_AT_A_TIME, 2, 1, 1, 1]);
     }
 }

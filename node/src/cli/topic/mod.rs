@@ -26,11 +26,17 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// Topics that are created or deleted together. Each waits for the controller, and a new one also for its leaders.
-pub(super) const TOPICS_AT_A_TIME: usize = 16;
+const TOPICS_AT_A_TIME: usize = 16;
 
 /// Whether the step creates a topic, and may do so beside others. A node checks its open-file limit for one wide topic at a time.
 pub(super) fn creates_narrow_topic(step: &v1::FileStep) -> bool {
     matches!(&step.kind, Some(v1::file_step::Kind::CreateTopic(new)) if new.partitions <= MAX_NARROW_PARTITIONS)
+}
+
+/// Splits a list into what is applied together: new topics that follow each other. Anything else is applied alone.
+pub(super) fn rounds<T>(all: &mut [T], is_new: impl Fn(&T) -> bool) -> Vec<&mut [T]> {
+    let runs = all.chunk_by_mut(|one, next| is_new(one) && is_new(next));
+    Vec::from_iter(runs.flat_map(|run| run.chunks_mut(TOPICS_AT_A_TIME)))
 }
 
 /// What to do with topics.

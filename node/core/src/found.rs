@@ -74,8 +74,7 @@ impl PartitionIndex {
         state: &'a ControllerState,
         group: GroupId,
     ) -> Option<(&'a TopicRecord, u32)> {
-        let mut known = self.0.lock();
-        if let Some(found) = known.get(&group)
+        if let Some(found) = self.0.lock().get(&group)
             && found.current(state).is_some()
         {
             let topic = state.topics.get(&found.topic.name)?;
@@ -83,14 +82,21 @@ impl PartitionIndex {
         }
         let mut partitions = state.indexed_partitions();
         let (topic, index, _) = partitions.find(|(.., one)| one.partition_id == group.0)?;
-        known.clear();
-        for topic in state.topics.values() {
-            for (index, partition) in (0..).zip(&topic.partitions) {
-                let topic = Arc::clone(topic);
-                known.insert(GroupId(partition.partition_id), Found { topic, index });
-            }
-        }
+        self.add(state, state.topics.get(&topic.name)?);
         Some((topic, index))
+    }
+
+    /// Also drops the partitions of deleted topics, once they outnumber the others.
+    fn add(&self, state: &ControllerState, topic: &Arc<TopicRecord>) {
+        let live: usize = state.topics.values().map(|one| one.partitions.len()).sum();
+        let mut known = self.0.lock();
+        for (index, partition) in (0..).zip(&topic.partitions) {
+            let topic = Arc::clone(topic);
+            known.insert(GroupId(partition.partition_id), Found { topic, index });
+        }
+        if known.len() > 2 * live {
+            known.retain(|_, found| found.current(state).is_some());
+        }
     }
 }
 
@@ -98,7 +104,7 @@ impl PartitionIndex {
 mod tests {
     use super::*;
     use crate::samples::with_topic;
-    use imprint_node_state::controller::Command;
+    use imprint_node_state::controller::{Command, CreateTopic};
 
     #[test]
     fn the_index_answers_by_the_given_state() {
@@ -114,5 +120,25 @@ mod tests {
         assert_eq!(find(&with_topic(4, 2), 4), Some((2, 3)));
         state.apply(Command::DeleteTopic { name: "t".into() });
         assert_eq!(find(&state, 1), None);
+    }
+
+    #[test]
+    fn the_index_adds_one_topic_at_a_time_and_forgets_deleted_ones() {
+        let (index, mut state) = (PartitionIndex::default(), with_topic(3, 1));
+        for round in 1..=10 {
+            let group = GroupId(state.next_partition_id());
+            state.apply(Command::CreateTopic(CreateTopic {
+                name: "u".into(),
+                partitions: 2,
+                replication: 1,
+                settings: BTreeMap::new(),
+                token: [round; 16],
+            }));
+            assert!(index.find(&state, group).is_some());
+            let known = index.0.lock();
+            assert!(known.len() <= 2 * (3 + 2));
+            assert!(known.values().all(|found| found.topic.name == "u"));
+            state.apply(Command::DeleteTopic { name: "u".into() });
+        }
     }
 }

@@ -207,12 +207,8 @@ fn follow_commands(
     changed: &[TopicFacts],
     state: &ControllerState,
 ) -> Vec<Command> {
-    // By name first, since a lookup by id passes over all topics.
-    let gone = group.topics.iter().filter(|(name, topic)| {
-        let now = state.topics.get(name.as_str());
-        now.is_none_or(|now| now.topic_id != topic.topic_id)
-            && state.topic_was_deleted(topic.topic_id)
-    });
+    let topics = group.topics.iter();
+    let gone = topics.filter(|(name, topic)| state.topic_was_deleted(name, topic.topic_id));
     let mut gone: Vec<u64> = gone.map(|(_, topic)| topic.topic_id).collect();
     let mut commands: Vec<Command> = Vec::new();
     let mut changed = changed.chunks(TOPICS_PER_COMMAND);

@@ -105,11 +105,7 @@ impl Router {
     pub(crate) async fn deleted(&self, found: &Found) {
         let (name, id) = (&found.topic.name, found.topic.topic_id);
         let mut controller = self.node.controller.clone();
-        let gone = controller.wait_for(|state| {
-            let now = state.topics.get(name);
-            // This node may not have heard of the topic's creation yet.
-            now.is_none_or(|topic| topic.topic_id != id) && state.topic_was_deleted(id)
-        });
+        let gone = controller.wait_for(|state| state.topic_was_deleted(name, id));
         if gone.await.is_err() {
             // The controller's replica is closed: nothing more is heard of topics.
             std::future::pending::<()>().await;

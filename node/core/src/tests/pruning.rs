@@ -51,7 +51,7 @@ async fn a_topic_is_deleted_only_when_every_replica_says_that_it_is_empty() {
     cluster.down.lock().clear();
     let deleted = core.admin.delete_if_empty(&topic, &context()).await;
     deleted.expect("deleted");
-    assert!(core.controller().topic_was_deleted(topic.topic_id));
+    assert!(core.controller().topic_was_deleted("t", topic.topic_id));
 }
 
 #[tokio::test(start_paused = true)]

@@ -43,7 +43,7 @@ mod tests {
             topic_id: state.topics["t"].topic_id,
         };
         delete.clone().apply(&mut state).expect("applied");
-        assert!(state.topic_was_deleted(delete.topic_id));
+        assert!(state.topic_was_deleted("t", delete.topic_id));
 
         state.apply(create("t", 1, 1, 2));
         delete.apply(&mut state).expect("applied");

@@ -68,7 +68,7 @@ impl Mutation for StartMoves {
                 refusals.into_values().next().map_or(Ok(()), Err)?;
                 state.note_resized(&self.targets, FactorOrigin::Chosen);
             }
-            if let Some(id) = self.factor_of.filter(|id| !state.topic_was_deleted(*id)) {
+            if let Some(id) = self.factor_of.filter(|id| !state.topic_id_was_deleted(*id)) {
                 state.set_factor_origin(id, FactorOrigin::Chosen);
             }
             state.set_targets(&self.targets)?;

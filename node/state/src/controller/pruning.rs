@@ -160,7 +160,7 @@ mod tests {
         assert_eq!(mark.apply(&mut state).unwrap()[..], 2u64.to_be_bytes());
         assert!(delete(1).apply(&mut state.clone()).is_err());
         delete(2).apply(&mut state).unwrap();
-        assert!(state.topic_was_deleted(topic_id) && state.may_prune(&topic));
+        assert!(state.topic_was_deleted(&name(), topic_id) && state.may_prune(&topic));
         assert!(unmark.apply(&mut state).is_err());
     }
 }

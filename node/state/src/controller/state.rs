@@ -295,7 +295,14 @@ impl ControllerState {
     }
 
     /// True when a topic of that id was there and is no more: ids are never reused.
-    pub fn topic_was_deleted(&self, topic_id: u64) -> bool {
+    pub fn topic_was_deleted(&self, name: &str, topic_id: u64) -> bool {
+        // By name first, since a lookup by id passes over all topics.
+        let now = self.topics.get(name);
+        now.is_none_or(|now| now.topic_id != topic_id) && self.topic_id_was_deleted(topic_id)
+    }
+
+    /// [`Self::topic_was_deleted`] where the name is unknown.
+    pub(super) fn topic_id_was_deleted(&self, topic_id: u64) -> bool {
         topic_id < self.next_topic_id && !self.topics.values().any(|t| t.topic_id == topic_id)
     }
 

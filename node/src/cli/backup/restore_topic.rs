@@ -21,6 +21,7 @@ use crate::cli::{
 };
 use clap::Args;
 use imprint_client::{Backups, Code, v1};
+use imprint_node_base::{failure::Reason, support::suggest::quote};
 use imprint_node_state::controller::settings::{COMPACTION, may_have_history};
 use std::collections::BTreeSet;
 
@@ -64,6 +65,20 @@ impl TopicArgs {
             group: Vec::new(),
             no_offsets: false,
             ignore,
+        }
+    }
+
+    /// The flags that choose the groups' offsets, each after a space. They are not part of a restore's source, since a run that
+    /// continues it may leave a group out.
+    fn offset_flags(&self) -> String {
+        match (self.offsets, self.no_offsets) {
+            (true, _) => " --offsets".to_owned(),
+            (_, true) => " --no-offsets".to_owned(),
+            _ => String::from_iter(
+                self.group
+                    .iter()
+                    .map(|one| format!(" --group={}", quote(one))),
+            ),
         }
     }
 
@@ -234,8 +249,9 @@ pub async fn run(
         Ok::<_, CliError>(is_filled)
     };
     let is_filled = is_filled.await.inspect_err(|_| {
+        let offsets = args.offset_flags();
         meter.note(&format!(
-            "topic {name:?} stays closed to clients. To continue, run the command again with {source:?}; to give up, delete the topic"
+            "topic {name:?} stays closed to clients. To continue, run the command again with `{source}{offsets}`; to give up, delete the topic"
         ));
     })?;
     if !is_filled {
@@ -263,6 +279,11 @@ async fn begin(
             "restoring one topic needs logical version 4, and {} runs an older release: upgrade every node first",
             error.server()
         ))),
+        // The message says what to do. The reason's usual hint is for `topic create`.
+        Err(error) if error.reason() == Some(Reason::TopicExists.name()) => Err(CliError::refused(
+            Reason::TopicExists.name(),
+            error.message(),
+        )),
         result => Ok(result?),
     }
 }

@@ -88,12 +88,21 @@ fn a_restore_into_a_full_tenant_fails_and_continues_once_there_is_room() {
     let (live, store) = (Live::start(1), TempDir::new().unwrap());
     live.ok("topic create a.t");
     live.pipe("produce a.t", "kept\n");
+    live.ok("group seek g a.t --to 1 -y");
     live.ok(&format!("backup {}", store.path().display()));
     live.ok("tenant set a. --max-bytes 1");
     let restore = format!("restore {} --topic a.t --as a.u", store.path().display());
-    let refused = live.run(&restore, "");
-    assert_reports(&refused, 4, "has reached its max_bytes");
+    for flag in ["--offsets", "--group=g", "--no-offsets"] {
+        let refused = live.run(&format!("{restore} {flag}"), "");
+        assert_reports(&refused, 4, "has reached its max_bytes");
+        assert_reports(&refused, 4, &format!("--topic a.t --as a.u {flag}`"));
+    }
     live.ok("tenant set a. --max-bytes none");
-    live.ok(&restore);
+    live.ok(&format!("{restore} --offsets"));
     assert_eq!(live.ok("consume a.u -e"), "kept\n");
+    assert_eq!(live.ok("consume a.u -g g -e"), "");
+
+    let exists = live.run(&restore, "");
+    assert_reports(&exists, 1, "delete the topic first (reason TOPIC_EXISTS)");
+    assert!(!stderr(&exists).contains("--if-not-exists"));
 }

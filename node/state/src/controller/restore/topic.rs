@@ -39,7 +39,7 @@ envelope! {
 /// Says what to do about a topic whose restore has not finished.
 pub(super) fn unfinished(name: &str, source: &str) -> String {
     format!(
-        "topic {name:?} is being restored with {source:?}; if `imprint restore` was interrupted, run it again with these flags, or delete the topic"
+        "topic {name:?} is being restored with {source:?}; if `imprint restore` was interrupted, run it again with these flags and any --offsets, --group or --no-offsets that it had, or delete the topic"
     )
 }
 
@@ -103,7 +103,7 @@ impl Mutation for BeginTopicRestore {
                 Some(source) if *source == self.source => return reply(topic.topic_id, true),
                 Some(source) => unfinished(name, source),
                 None => format!(
-                    "topic {name:?} already exists; nothing was changed. --as restores under another name"
+                    "topic {name:?} already exists; nothing was changed. --as restores under another name, or delete the topic first"
                 ),
             };
             return Err(

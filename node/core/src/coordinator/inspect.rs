@@ -183,9 +183,15 @@ impl Coordinator {
         let mut brief = context.within(context.left() * 3 / 4);
         brief.patience = Some(Instant::now() + LEADER_WITHIN);
         let context = &brief;
+        let controller = self.node.controller();
         let asks = topic_ids
             .into_iter()
             .zip(std::mem::take(&mut description.partitions))
+            // The group learns only shortly afterwards that a topic was deleted. `with_lag` handles a re-created one.
+            .filter(|(topic_id, one)| {
+                controller.topics.contains_key(&one.topic)
+                    || !controller.topic_was_deleted(&one.topic, *topic_id)
+            })
             .map(|(topic_id, partition)| {
                 self.with_lag(topic_id, partition, LagSource::Leader, context)
             });

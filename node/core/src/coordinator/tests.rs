@@ -440,6 +440,7 @@ async fn topics_that_go_take_their_offsets_with_them() {
     assert_eq!(committed(&core, commit("a", a.generation, 0, 3)).await, "");
     let delete = v1::DeleteTopicRequest { name: "t".into() };
     core.call(delete, &context()).await.expect("deleted");
+    assert!(describe(&core).await.partitions.is_empty());
     let without = beat(&core, "a", &a).await.expect("a member");
     assert!(partitions(&without).is_empty());
     create(&cluster, 2, "t", 3, 3).await;

@@ -33,9 +33,9 @@ func (t *turn) produce(records int) figures {
 // writeWithJava measures until every replica has the records on its device.
 func (t *turn) writeWithJava(records int) figures {
 	t.watchdog.Reset(stepLimit)
-	run := java()
+	java := t.java()
 	meter, cpu, syncs := t.volumes.meter(), t.cpu(), readSyncs()
-	f, write := figures{}, func() { run(t.cluster, t.verb, t.topic, records) }
+	f, write := figures{}, func() { java.run(t.cluster, t.verb, t.topic, records) }
 	if *probeWrites {
 		f.addPercentiles("probe: ", t.probe(t.topic, write))
 	} else {

@@ -21,6 +21,7 @@ const (
 	replicas     = 3
 	cpuPerRecord = "server µs/record"
 	topicPrefix  = "kload-"
+	baselineName = "Baseline"
 	deletionTime = 2 * time.Second
 )
 
@@ -31,6 +32,8 @@ type cluster struct {
 	brokers, tlsBrokers []string
 	// options are those of all its clients.
 	options []kgo.Opt
+	// caFile is set if its clients use TLS.
+	caFile string
 	// pids changes in place when Imprint's nodes are replaced.
 	pids []int
 	// dir holds the data directories of all servers, and nothing else.

@@ -1,5 +1,5 @@
 // Kload measures Imprint on this machine with one Kafka client, franz-go: alone, or beside Kafka or another Imprint binary.
-// The jobs-* and key-order* workloads also use gRPC, and jobs can run beside NATS.
+// The java-* workloads use Java's clients. The jobs-* and key-order* workloads also use gRPC, and jobs can run beside NATS.
 // scripts/compare-with-kafka.sh builds and runs it, and starts Kafka. scripts/aged-cluster.sh runs the part in aged.go. It needs Linux.
 package main
 
@@ -37,7 +37,7 @@ var (
 	natsServer  = flag.String("nats", "", "a nats-server `binary` to compare it with, in the workload jobs")
 	workDir     = flag.String("dir", "", "the `directory` for the data and logs of Imprint's nodes")
 	tlsDir      = flag.String("tls", "", "a `directory` from imprint tls init, which the tls-* workloads need")
-	sourceDir   = flag.String("source", "", "the path of the cluster-tests `directory`, which java-defaults needs")
+	sourceDir   = flag.String("source", "", "the path of the cluster-tests `directory`, which the workloads with Java's clients need")
 	lightClient = flag.String("light-client", "", "`'TOPIC BROKER...'`: run only as the light client of a beside-* workload")
 	basePort    = flag.Int("port", 31500, "the nodes use ports from 10 to 63 above this")
 )
@@ -73,8 +73,8 @@ func main() {
 	if *natsServer != "" && !slices.Equal(names, []string{"jobs"}) {
 		log.Fatal("NATS can run only the workload jobs")
 	}
-	if *together && (*baseline == "" || slices.Contains(names, "java-defaults") || slices.Contains(names, "beside-mirror")) {
-		log.Fatal("-together needs -baseline, and cannot run java-defaults or beside-mirror")
+	if *together && (*baseline == "" || slices.Contains(names, "beside-mirror")) {
+		log.Fatal("-together needs -baseline, and cannot run beside-mirror")
 	}
 	if *rounds < 1 || *length < time.Second || *scale <= 0 || *partitions < 1 {
 		log.Fatal("needs -rounds of at least 1, -length of at least 1s and a positive -scale and -partitions")
@@ -94,7 +94,7 @@ func main() {
 		others = append(others, c)
 	}
 	if *baseline != "" {
-		others = append(others, startImprint("Baseline", *baseline, *basePort+10*replicas))
+		others = append(others, startImprint(baselineName, *baseline, *basePort+10*replicas))
 	}
 	if *natsServer != "" {
 		others = append(others, startNATS(*natsServer, *basePort+10*replicas))

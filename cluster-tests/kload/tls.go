@@ -13,7 +13,8 @@ import (
 // overTLS runs a workload whose clients use TLS. Replication stays in plaintext in both systems.
 func overTLS(inner workload) workload {
 	return func(c cluster, scale float64) figures {
-		pem, err := os.ReadFile(filepath.Join(*tlsDir, "ca.crt"))
+		c.caFile = filepath.Join(*tlsDir, "ca.crt")
+		pem, err := os.ReadFile(c.caFile)
 		must(err)
 		roots := x509.NewCertPool()
 		if !roots.AppendCertsFromPEM(pem) {

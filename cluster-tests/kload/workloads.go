@@ -39,12 +39,15 @@ var workloads = map[string]workload{
 	"closed-events":   closedEvents,
 	"used-replicas":   usedReplicas,
 	"java-defaults":   javaDefaults,
+	"java-steady":     javaTimed("steady", 100),
+	"java-commits":    javaTimed("commit", 1),
 	"transactions":    transactions,
 	"commits":         commits,
 	"native":          native,
 
-	"tls-light-12":    overTLS(steady(12, 300)),
-	"tls-batches-16k": overTLS(fixedBatches(1e5, 16<<10)),
+	"tls-light-12":      overTLS(steady(12, 300)),
+	"tls-batches-16k":   overTLS(fixedBatches(1e5, 16<<10)),
+	"tls-java-defaults": overTLS(javaDefaults),
 
 	"many":   many,
 	"memory": memory,

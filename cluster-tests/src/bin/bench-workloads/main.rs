@@ -52,6 +52,9 @@ struct Args {
     /// plot and the README's figures
     #[arg(long, conflicts_with_all = ["systems", "only", "plot"])]
     write_docs: bool,
+    /// Flags of kload for the comparison with Kafka, such as `-length 2s -warm-up 5m`
+    #[arg(last = true, requires = "write_docs")]
+    kload_flags: Vec<String>,
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -68,7 +71,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     measure(runs.collect(), &args, &mut report);
     print!("{}", report.table());
     if args.write_docs {
-        return pages::write(&report, args.rounds);
+        return pages::write(&report, args.rounds, &args.kload_flags);
     }
     args.plot
         .map_or(Ok(()), |path| plot::draw(&path, &report.curves))

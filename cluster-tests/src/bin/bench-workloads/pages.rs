@@ -33,7 +33,12 @@ const WITH_KAFKA: &[Row] = &[
     ("batches-16k", "write: server µs/record"),
     ("batches-16k", "read: server µs/record"),
     ("java-defaults", "write: records/s"),
+    ("java-defaults", "write: server µs/record"),
     ("java-defaults", "read: records/s"),
+    ("java-defaults", "read: server µs/record"),
+    ("tls-java-defaults", "read: server µs/record"),
+    ("java-steady", "server µs/record"),
+    ("java-commits", "server µs/record"),
     ("transactions", "p50 ms"),
     ("beside-30", "p99 ms"),
     ("beside-30", "neighbour: records/s"),
@@ -104,14 +109,16 @@ const AGED_ROW: &str = "| until ready after `kill -9`, s |";
 const AGED_HEADLINE: &str =
     "an aged cluster of 300 partitions on slow volumes: until ready after `kill -9`, s";
 
-/// Runs kload's workloads, and replaces the pages' tables with its results and with `native`.
-pub fn write(native: &Report, rounds: u32) -> Result<(), Box<dyn Error>> {
+/// Runs kload's workloads, and replaces the pages' tables with its results and with `native`. Only the comparison with
+/// Kafka gets `flags`.
+pub fn write(native: &Report, rounds: u32, flags: &[String]) -> Result<(), Box<dyn Error>> {
     let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
     let page = root.join("docs/performance.md");
     replace(&page, "native", &native.table())?;
 
-    let workloads = [workloads_of(WITH_KAFKA), vec!["curve"]].concat();
-    let compared = Results::measure("kafka", &[], rounds, &workloads)?;
+    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
+    let arguments = [flags, workloads_of(WITH_KAFKA), vec!["curve"]].concat();
+    let compared = Results::measure("kafka", &[], rounds, &arguments)?;
     replace(&page, "kafka", &kafka_table(&compared))?;
     let table = headlines(&compared, &aged_headline(&page)?);
     replace(&root.join("README.md"), "headlines", &table)?;

@@ -33,7 +33,8 @@ import { describedTotals, enter, listedLags, logins, overview, sentence, shownTo
 const USERS = ["admin", "watcher"];
 const MAX_FINDINGS = 20;
 const DAY = 86_400;
-const SMALL_SEGMENTS = "--set segment_bytes=64KiB";
+/** Without compression, which would replace a file that the test has just damaged. */
+const SMALL_SEGMENTS = "--set segment_bytes=64KiB --set compress_history=false";
 
 const max = (/** @type {number[]} */ values) => Math.max(...values);
 const sum = (/** @type {number[]} */ values) => values.reduce((a, b) => a + b, 0);

@@ -297,7 +297,7 @@ impl Group {
     fn needs_leader_contact(&self) -> bool {
         let may_lead = self.may_lead();
         self.with_metrics(|m| {
-            let mut learners = m.membership_config.membership().learner_ids();
+            let mut learners = m.membership_config.membership().non_write_voter_ids();
             let may_campaign = may_lead && !learners.any(|id| id == self.replica);
             !may_campaign && m.state != ServerState::Leader && !self.has_been_up_to_date(m)
         })

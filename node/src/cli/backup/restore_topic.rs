@@ -249,9 +249,13 @@ pub async fn run(
         Ok::<_, CliError>(is_filled)
     };
     let is_filled = is_filled.await.inspect_err(|_| {
-        let offsets = args.offset_flags();
+        // A fail-back has none of these flags.
+        let flags = match args.topic {
+            Some(_) => format!(" with `{source}{}`", args.offset_flags()),
+            None => String::new(),
+        };
         meter.note(&format!(
-            "topic {name:?} stays closed to clients. To continue, run the command again with `{source}{offsets}`; to give up, delete the topic"
+            "topic {name:?} stays closed to clients. To continue, run the command again{flags}; to give up, delete the topic"
         ));
     })?;
     if !is_filled {

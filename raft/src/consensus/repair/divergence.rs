@@ -71,9 +71,12 @@ impl Groups {
             // These entries were acknowledged, so quarantine a copy before truncating them.
             journal.drain().await?;
             let (owner, log) = (journal.owner(), Arc::clone(journal));
-            owner
-                .run_last_job(move || log.quarantine_after(TruncatedByLeader, last))
-                .await?;
+            let prepare = move || {
+                log.quarantine_after(TruncatedByLeader, last)?;
+                // The saved table may cover them.
+                log.outdate_producers()
+            };
+            owner.run_last_job(prepare).await?;
             self.store_leader_manifest(owner, manifest, Replace::Always)
                 .await?;
             journal.truncate_after(last).await

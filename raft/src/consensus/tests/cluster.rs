@@ -336,6 +336,37 @@ impl TestCluster {
         opened.expect("its own replica")
     }
 
+    /// One of three nodes misses what `commit` does, and another's disk forgets it. Returns the leader's node, which is stopped, and
+    /// the replicas of the two, which go on without it.
+    pub(super) async fn lose_commits(
+        &mut self,
+        replicas: &Replicas,
+        commit: impl AsyncFnOnce(&Arc<Group>),
+    ) -> (u64, Replicas) {
+        let leading = leader(replicas);
+        let kept = leading.replica_id() - 100;
+        let (forgetful, absent) = (kept % 3 + 1, (kept + 1) % 3 + 1);
+        let data = self.path_of(forgetful);
+        let earlier = data.with_extension("earlier");
+        self.stop(forgetful).await;
+        copy_dir(&data, &earlier);
+        self.start_node(forgetful).await;
+        self.open_on(forgetful, leading.id).await;
+        self.stop(absent).await;
+        commit(&leading).await;
+        self.stop(forgetful).await;
+        self.stop(kept).await;
+        std::fs::remove_dir_all(&data).unwrap();
+        std::fs::rename(&earlier, &data).unwrap();
+
+        let mut others = Replicas::new();
+        for node in [forgetful, absent] {
+            self.start_node(node).await;
+            others.insert(node, self.open_on(node, leading.id).await);
+        }
+        (kept, others)
+    }
+
     pub(super) fn spec(&self, group_id: u64, node: u64) -> GroupSpec {
         GroupSpec {
             group_id,
@@ -429,6 +460,17 @@ pub(super) async fn all_commit(replicas: &Replicas, end: u64) {
         ends.iter().all(|it| *it == end)
     })
     .await;
+}
+
+fn copy_dir(from: &Path, to: &Path) {
+    std::fs::create_dir(to).unwrap();
+    for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
+        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        match from.is_dir() {
+            true => copy_dir(&from, &to),
+            false => _ = std::fs::copy(from, to).unwrap(),
+        }
+    }
 }
 
 /// The replica that leads.

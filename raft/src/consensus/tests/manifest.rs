@@ -1,7 +1,6 @@
 //! The manifest on the replicas of a whole cluster: steps, trims, restarts, snapshots and repairs.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 
 use super::super::{
@@ -222,45 +221,15 @@ async fn a_repair_does_not_take_an_adopted_range_for_a_trimmed_one() {
     until_equal(&repaired, &leading).await;
 }
 
-fn copy_dir(from: &Path, to: &Path) {
-    std::fs::create_dir(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
-        let (from, to) = (entry.path(), to.join(entry.file_name()));
-        match from.is_dir() {
-            true => copy_dir(&from, &to),
-            false => _ = std::fs::copy(from, to).unwrap(),
-        }
-    }
-}
-
-/// One node misses an adoption, and another's disk forgets it. The two go on without it.
 #[tokio::test(start_paused = true)]
 async fn a_diverged_replica_does_not_take_a_lost_adoption_for_a_trim() {
     let (mut cluster, replicas) = cluster_of(3, 20).await;
-    let (forgetful, leading) = (follower(&replicas), leader(&replicas));
-    let (mut kept, mut absent) = (forgetful % 3 + 1, (forgetful + 1) % 3 + 1);
-    if !replicas[&kept].is_leader() {
-        (kept, absent) = (absent, kept);
-    }
-    let data = cluster.path_of(forgetful);
-    let earlier = data.with_extension("earlier");
-    cluster.stop(forgetful).await;
-    copy_dir(&data, &earlier);
-    cluster.start_node(forgetful).await;
-    cluster.open_on(forgetful, GROUP).await;
-    cluster.stop(absent).await;
-    let end = adopt(&leading).await;
-    until_released(&leading, end).await;
-    cluster.stop(forgetful).await;
-    cluster.stop(kept).await;
-    std::fs::remove_dir_all(&data).unwrap();
-    std::fs::rename(&earlier, &data).unwrap();
-
-    let mut others = Replicas::new();
-    for node in [forgetful, absent] {
-        cluster.start_node(node).await;
-        others.insert(node, cluster.open_on(node, GROUP).await);
-    }
+    let mut end = 0;
+    let adopts = async |leading: &Arc<Group>| {
+        end = adopt(leading).await;
+        until_released(leading, end).await;
+    };
+    let (kept, others) = cluster.lose_commits(&replicas, adopts).await;
     let leading = elected(&others).await;
     write(&leading, 1).await;
     cluster.start_node(kept).await;

@@ -12,7 +12,7 @@ use imprint_proto::limits::BatchLimits;
 use tokio::time::Instant;
 
 use super::super::{Group, GroupsConfig, ProposeError, Proposed};
-use super::cluster::{TestCluster, deadline, hand_over, io_on, leader};
+use super::cluster::{TestCluster, all_commit, deadline, elected, hand_over, io_on, leader};
 use super::links::{Links, ms};
 use crate::disk::RealDisk;
 use crate::journal::ProducerRefusal;
@@ -260,4 +260,36 @@ async fn a_replica_that_was_brought_on_by_a_snapshot_answers_repeats_as_leader()
         assert!(again.duplicate);
         assert_eq!(again.base_offset, sent[sequence as usize]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_diverged_replica_forgets_the_producers_of_what_it_truncates() {
+    let append = async |group: &Arc<Group>, producer, sequence| {
+        let proposed = group.propose(batch(producer, sequence), None, deadline());
+        let proposed = proposed.await.expect("a majority is up");
+        (proposed.base_offset, proposed.duplicate)
+    };
+    let mut cluster = TestCluster::start_on_files(3, GroupsConfig::default()).await;
+    let replicas = cluster.open_group(GROUP).await;
+    append(&leader(&replicas), 1, 0).await;
+    all_commit(&replicas, 1).await;
+    let lost = async |leading: &Arc<Group>| {
+        for sequence in 1..4 {
+            append(leading, 1, sequence).await;
+        }
+    };
+    let (kept, mut replicas) = cluster.lose_commits(&replicas, lost).await;
+    let leading = elected(&replicas).await;
+    for sequence in 0..4 {
+        append(&leading, 2, sequence).await;
+    }
+
+    cluster.start_node(kept).await;
+    cluster.open_on(kept, GROUP).await;
+    let groups = &cluster.nodes[&kept].groups;
+    let followed = || groups.get(GROUP).filter(|it| it.commit_offset() == 5);
+    replicas.insert(kept, eventually!("it follows the leader", followed()).await);
+    hand_over(&replicas, kept).await;
+    assert_eq!(append(&replicas[&kept], 1, 1).await, (5, false));
+    assert_eq!(append(&replicas[&kept], 2, 0).await, (1, true));
 }

@@ -209,8 +209,8 @@ without a final newline gains one. For an exact copy of any input, use `produce 
 `--input json` reads `payload` (or `value`), `key` and `headers` as `consume -o json` and `kcat -J` write them. A null payload is a Kafka \
 tombstone; an object, array, number or boolean is stored as its JSON text. `headers` is an object, an array of alternating names \
 and values, or an array of objects, each with a `key` and either a `value`, or a `value_kind` such as uint32 and a `value_text`. \
-The copy gets its own partition, offset and ID. To preserve partitions, copy one at a time with `-p` on both sides. JSON and keyed \
-input skip blank lines and stop at the first invalid line.
+An empty key is no key. Other fields are ignored, so the copy gets its own partition, offset and ID. \
+To preserve partitions, copy one at a time with `-p` on both sides. JSON and keyed input skip blank lines and stop at the first invalid line.
 
 `--keep-timestamps` takes the producer time from the first of `origin_timestamp_us`, `timestamp_us`, `timestamp_ms`, `ts` and \
 `timestamp`. The last three are Unix milliseconds, and any may be an RFC 3339 string. The server time is always that of the append.

@@ -59,6 +59,9 @@ impl<'a> JsonMessage<'a> {
         let text = std::str::from_utf8(line).map_err(|error| invalid(error.valid_up_to() + 1))?;
         serde_json::from_str::<IgnoredAny>(text).map_err(|error| invalid(error.column()))?;
         let fields = Fields::of(Item(text))?;
+        for name in ["key", "key_base64", "headers"] {
+            fields.check_case(name)?;
+        }
         // rpk and Kafka's tools call it the value.
         let is_given = |suffix| fields.given("payload", suffix).is_some();
         let name = if is_given("") || is_given("_base64") {
@@ -392,6 +395,7 @@ mod tests {
         for (line, expected) in [
             (json!([1]), "expected an object"),
             (json!({ "text": "a" }), "\"payload\" or"),
+            (json!({ "value": "", "Key": "a" }), "\"Key\" as \"key\""),
             (
                 json!({ "value": "", "headers": vec!["a"; 200_002] }),
                 "more than 100000 headers",

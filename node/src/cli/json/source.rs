@@ -98,6 +98,17 @@ impl<'a> Fields<'a> {
         found.map(|(_, value)| *value)
     }
 
+    /// Fails if `name` is there only in other capitals, since that field would be ignored.
+    pub fn check_case(&self, name: &str) -> Result<(), String> {
+        let mut names = self.0.iter().map(|(found, _)| found);
+        match names.find(|found| found.eq_ignore_ascii_case(name)) {
+            Some(found) if self.given(name, "").is_none() => {
+                Err(format!("write {found:?} as {name:?}"))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// As [`Fields::given`], but null counts as absent.
     pub fn get(&self, name: &str, suffix: &str) -> Option<Item<'a>> {
         self.given(name, suffix).filter(|value| !value.is_null())

@@ -1,8 +1,8 @@
 // A cluster of real `imprint serve` processes on free loopback ports.
 
 /** @import { ChildProcess } from "node:child_process" */
-/** @import { AddressInfo } from "node:net" */
 import { execFile, spawn } from "node:child_process";
+import { randomInt } from "node:crypto";
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
 import { createServer } from "node:net";
@@ -14,13 +14,31 @@ export const ROOT = resolve(import.meta.dirname, "../..");
 export const TARGET = resolve(ROOT, process.env.CARGO_TARGET_DIR ?? "target");
 export const IMPRINT = resolve(ROOT, process.env.CLUSTER_TESTS_BIN ?? join(TARGET, "debug/imprint"));
 
+/** Below the ports that the kernel hands out, which an outgoing connection could take while a node is down. */
+const [FIRST_PORT, PORTS] = [31_700, 1000];
+let taken = randomInt(PORTS);
+
 /** @param {number} count */
 export async function freeAddresses(count) {
-  const servers = Array.from({ length: count }, () => createServer().listen(0, "127.0.0.1"));
-  await Promise.all(servers.map((server) => once(server, "listening")));
-  const ports = servers.map((server) => /** @type {AddressInfo} */ (server.address()).port);
-  await Promise.all(servers.map((server) => once(server.close(), "close")));
-  return ports.map((port) => `127.0.0.1:${port}`);
+  const addresses = [];
+  while (addresses.length < count) {
+    const port = FIRST_PORT + (taken++ % PORTS);
+    if (await isFree(port)) addresses.push(`127.0.0.1:${port}`);
+  }
+  return addresses;
+}
+
+/** @param {number} port */
+async function isFree(port) {
+  const server = createServer().listen(port, "127.0.0.1");
+  try {
+    await once(server, "listening");
+  } catch (error) {
+    if (/** @type {NodeJS.ErrnoException} */ (error).code === "EADDRINUSE") return false;
+    throw error;
+  }
+  await once(server.close(), "close");
+  return true;
 }
 
 export class Cluster {

@@ -22,6 +22,12 @@ async fn the_next_commit_does_not_show_an_aborted_record_whose_marker_is_lost() 
     store(&mut open, "t", "open").await;
     store(&mut aborter, "t", "aborted").await;
     aborter.abort().await.unwrap();
+    eventually!(
+        "the marker is written",
+        ok(&cluster, "transaction list --open"),
+        |open| !open.contains("aborter")
+    )
+    .await;
     kill_after_checkpoint(&mut cluster).await;
     markers(&cluster, group)[0].damage();
     give_up(&cluster, 1, group);

@@ -68,16 +68,8 @@ impl Groups {
         let found = group.owner().run(self.find_divergence(group)).await;
         let (last, manifest) = found.map_err(format_error_chain)??;
         self.reopen_after(group, async |journal| {
-            // These entries were acknowledged, so quarantine a copy before truncating them.
-            journal.drain().await?;
-            let (owner, log) = (journal.owner(), Arc::clone(journal));
-            let prepare = move || {
-                log.quarantine_after(TruncatedByLeader, last)?;
-                // The saved table may cover them.
-                log.outdate_producers()
-            };
-            owner.run_last_job(prepare).await?;
-            self.store_leader_manifest(owner, manifest, Replace::Always)
+            journal.prepare_to_discard(TruncatedByLeader, last).await?;
+            self.store_leader_manifest(journal.owner(), manifest, Replace::Always)
                 .await?;
             journal.truncate_after(last).await
         })

@@ -309,13 +309,13 @@ impl Groups {
         let last = first_index.checked_sub(1);
         let suspects = Arc::clone(&self.suspect_replicas);
         self.reopen_after(group, async |journal| {
-            journal.drain().await?;
-            let prepare = move || {
-                log.quarantine_after(AbandonedByOperator, last)?;
-                log.outdate_producers()?;
+            journal
+                .prepare_to_discard(AbandonedByOperator, last)
+                .await?;
+            let mark = move || {
                 suspects.mark_suspect_before_reset(log.io(), log.group(), log.next_offset())
             };
-            journal.owner().run_last_job(prepare).await?;
+            journal.owner().run_last_job(mark).await?;
             journal.truncate_after(last).await
         })
         .await

@@ -16,6 +16,22 @@ use crate::journal::segment::{Seek, Segment, SegmentName};
 use crate::journal::{Journal, JournalState, LogPos, StoredEntry};
 
 impl Journal {
+    /// Precedes the truncation of acknowledged entries after index `last`: quarantines a copy of them, and outdates the saved producer
+    /// tables, which may cover them. The replica must be stopped.
+    pub(crate) async fn prepare_to_discard(
+        self: &Arc<Self>,
+        reason: QuarantineReason,
+        last: Option<u64>,
+    ) -> io::Result<()> {
+        self.drain().await?;
+        let journal = Arc::clone(self);
+        let prepare = move || {
+            journal.quarantine_after(reason, last)?;
+            journal.outdate_producers()
+        };
+        self.owner.run_last_job(prepare).await
+    }
+
     /// Copies all batches after index `last`, or all batches, to the quarantine before a truncation: this may be their last
     /// copy. All appends must have been written first. Blocks.
     pub(crate) fn quarantine_after(

@@ -112,10 +112,17 @@ const STATE_BYTES_PER_BYTE_THRESHOLD: u64 = 4 << 20;
 /// Why a state machine cannot be restored at open.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ResumeError {
-    #[error("snapshot {} can't be used: {reason}", path.display())]
-    Unusable { path: PathBuf, reason: String },
-    #[error("there is no snapshot")]
-    Missing,
+    /// Holds what is wrong with the snapshots.
+    #[error(
+        "{0}; the log does not reach back to the state's beginning, so the state can't be rebuilt here: \
+         put the file back, or start with an empty directory after `imprint member replace`"
+    )]
+    NoSnapshot(String),
+    #[error(
+        "snapshot {} is undamaged, but this release can't read its state: {reason}; start the release that wrote it",
+        path.display()
+    )]
+    Refused { path: PathBuf, reason: String },
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -261,29 +268,23 @@ impl GroupMachine {
         Ok(())
     }
 
-    /// Restores the newest usable snapshot that the log continues from. Without one, replay starts at the beginning of the
-    /// log, which is an error if the log has been purged.
+    /// Restores the newest undamaged snapshot that the log continues from. Without one, replay starts at the beginning of the
+    /// log, which is an error if the log has been purged. So is an undamaged state that the machine refuses: it might misread the
+    /// entries that led to that state, too.
     async fn resume_state_machine(&self, found: FoundSnapshots) -> Result<(), ResumeError> {
         let journal = &self.0.journal;
         let purged = journal.purged();
-        let mut why = found
-            .damaged
-            .into_iter()
-            .next()
-            .map(|damaged| ResumeError::Unusable {
-                path: damaged.path,
-                reason: damaged.reason.to_string(),
-            });
-        for (path, snap) in found.valid {
-            if purged.is_some_and(|purged| log_pos(&snap.last) < purged) {
-                continue;
-            }
+        let why = found.damaged.first().map(|it| {
+            format!(
+                "snapshot {} can't be used: {}",
+                it.path.display(),
+                it.reason
+            )
+        });
+        let mut valid = found.valid.into_iter();
+        if let Some((path, snap)) = valid.find(|(_, snap)| Some(log_pos(&snap.last)) >= purged) {
             let restored = self.0.state.lock().restore(&snap);
-            if let Err(reason) = restored {
-                tracing::error!(path = %path.display(), reason, "the state in a snapshot was refused");
-                why.get_or_insert(ResumeError::Unusable { path, reason });
-                continue;
-            }
+            restored.map_err(|reason| ResumeError::Refused { path, reason })?;
             self.finish_install(&snap).await?;
             self.restore_from_snapshot(&snap);
             return Ok(());
@@ -293,7 +294,10 @@ impl GroupMachine {
             (None, Some(why)) => {
                 tracing::warn!(group = journal.group(), %why, "the whole log is replayed");
             }
-            (Some(_), why) => return Err(why.unwrap_or(ResumeError::Missing)),
+            (Some(_), why) => {
+                let why = why.unwrap_or_else(|| "there is no snapshot".to_owned());
+                return Err(ResumeError::NoSnapshot(why));
+            }
         }
         self.raise_high_watermark(journal.start_offset());
         Ok(())

@@ -83,10 +83,7 @@ pub enum OpenGroupError {
         found: u64,
         expected: u64,
     },
-    #[error(
-        "group {group}: {reason}; the log does not reach back to the state's beginning, so the state can't be rebuilt here: \
-         put the file back, or start with an empty directory after `imprint member replace`"
-    )]
+    #[error("group {group}: {reason}")]
     Snapshot { group: u64, reason: String },
     /// The volume was replaced. The replica opens automatically once the other voters have reported their terms.
     #[error("group {group}: {reason}")]

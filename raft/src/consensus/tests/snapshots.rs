@@ -9,7 +9,7 @@ use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine};
 use tokio::sync::watch;
 
 use super::super::machine::{GroupMachine, Machine, NoMachine, ResumeError, SnapshotThreshold};
-use super::super::snapshot::{DecodedSnapshot, SnapshotOf};
+use super::super::snapshot::{DecodedSnapshot, SnapshotOf, SnapshotOwner};
 use super::super::types::{
     Entry, GroupMembership, LogId, StoredMembership, encode_membership, from_journal, log_id,
     log_pos,
@@ -577,6 +577,24 @@ fn without_any_good_snapshot_a_purged_log_is_refused_and_nothing_is_touched() {
         );
         assert_eq!(disk.files(), files, "{damage}");
     }
+}
+
+#[test]
+fn an_undamaged_snapshot_whose_state_is_refused_stops_the_open_and_is_named() {
+    let (disk, newest) = (SimDisk::new(), snapshot_path("snapshot"));
+    let (replica, _) = two_generations(&disk);
+    let mut snap = replica.machine.snapshot_state_machine().expect("applied");
+    snap.machine_state = Bytes::from_static(b"short");
+    let (group, cluster) = (GROUP, replica.journal.io().cluster());
+    let file = snap.encode_file(SnapshotOwner { group, cluster });
+    drop(replica);
+    disk.rewrite(&newest, |bytes| *bytes = file.to_vec())
+        .expect("it is there");
+    let files = disk.files();
+    let refused = open(&disk, with_state).err().expect("it is refused");
+    let is_named = matches!(&refused, ResumeError::Refused { path, .. } if *path == newest);
+    assert!(is_named, "{refused}");
+    assert_eq!(disk.files(), files);
 }
 
 #[test]

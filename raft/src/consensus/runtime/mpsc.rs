@@ -12,6 +12,8 @@ use openraft_rt::mpsc::{Mpsc, MpscReceiver, MpscSender, MpscWeakSender, SendErro
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+/// A queue begins with this many slots.
+const FIRST_SLOTS: usize = 2;
 /// An empty queue that has grown beyond this many slots frees them.
 const KEPT_SLOTS: usize = 32;
 
@@ -43,7 +45,7 @@ impl Mpsc for SmallMpsc {
     fn channel<T: Send>(limit: usize) -> (Sender<T>, Receiver<T>) {
         let shared = Arc::new(Shared {
             state: Mutex::new(State {
-                messages: VecDeque::new(),
+                messages: VecDeque::with_capacity(FIRST_SLOTS),
                 senders: 1,
                 has_receiver: true,
                 waiting_receiver: None,
@@ -105,7 +107,7 @@ impl<T> Receiver<T> {
         };
         let left = state.messages.len();
         match left {
-            0 if state.messages.capacity() > KEPT_SLOTS => state.messages = VecDeque::new(),
+            0 if state.messages.capacity() > KEPT_SLOTS => state.messages.shrink_to(FIRST_SLOTS),
             // This goes back to the first slot.
             0 => state.messages.clear(),
             _ => {}

@@ -11,12 +11,14 @@ use std::sync::{Arc, Weak};
 
 use super::frame::{Frame, HEADER_LEN, end_marker};
 use super::header::{self, FIRST_FRAME_POS, HEADER_BYTES};
-use super::{UnsyncedWrite, sync_together};
+use super::{MAX_SYNCED_TOGETHER, UnsyncedWrite, sync_together};
 use crate::disk::{self, Disk, DiskFile, Io, OpenMode, is_no_space};
 
 pub(super) const MIN_FILE_BYTES: u64 = 2 * FIRST_FRAME_POS;
 /// An erasure joins writes that are this close, since a device counts operations.
 const MAX_ZEROED_GAP: u64 = 64 << 10;
+/// A checkpoint aims to give the device this many bytes at a time, since the syncs that producers wait for queue behind them.
+const CHECKPOINT_STEP: u64 = 2 << 20;
 /// A growing file is synced after this many bytes, so that other syncs never queue behind more.
 const GROWTH_STEP: u64 = 8 << 20;
 
@@ -179,7 +181,8 @@ impl WalFile {
                     file => Some(file),
                 }
             });
-        sync_together(segments)?;
+        let written = self.free_range.start + self.saved_bytes;
+        sync_together(segments, per_step(self.unsynced_segments.len(), written))?;
         if self.has_failed || io.has_failed() {
             return Err(io::Error::other("the disk has failed"));
         }
@@ -230,6 +233,12 @@ impl WalFile {
     }
 }
 
+/// How many of these segments, which got `bytes` in all, are synced together.
+fn per_step(segments: usize, bytes: u64) -> usize {
+    let steps = bytes.div_ceil(CHECKPOINT_STEP).max(1) as usize;
+    (segments / steps).clamp(1, MAX_SYNCED_TOGETHER)
+}
+
 fn open_or_create(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
     let file = match disk.is_file(path)? {
         true => disk.open(path, OpenMode::Write)?,
@@ -275,6 +284,20 @@ mod tests {
     use super::*;
     use crate::disk::SimDisk;
     use crate::disk::sim::Call;
+
+    #[test]
+    fn fewer_segments_are_synced_together_the_more_each_got() {
+        for (segments, mib, at_once) in [
+            (0, 0, 1),
+            (2, 8, 1),
+            (12, 8, 3),
+            (100, 32, 6),
+            (1000, 128, 15),
+            (500, 1, 16),
+        ] {
+            assert_eq!(per_step(segments, mib << 20), at_once, "{segments}");
+        }
+    }
 
     #[test]
     fn a_file_that_finds_the_disk_full_midway_keeps_its_length() {

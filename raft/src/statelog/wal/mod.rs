@@ -58,8 +58,8 @@ const GROUPS_PER_SIZE: usize = 16;
 const MAX_GROWTH: usize = 16;
 /// A file grows to at most this fraction of the free disk space.
 const FREE_BYTES_PER_BYTE: u64 = 16;
-/// More segments at a time would queue more bytes at the device, ahead of the syncs that producers wait for.
-const SYNCED_TOGETHER: usize = 16;
+/// So many segments share a commit of the file system's journal.
+const MAX_SYNCED_TOGETHER: usize = 16;
 
 /// A segment write that is done, but not synced.
 pub(crate) struct UnsyncedWrite {
@@ -194,13 +194,16 @@ impl Wal {
 
     /// Checkpoints every WAL file that has writes of this Raft group. Writes in flight are not covered. Blocks.
     pub fn checkpoint_group(&self, group: u64) -> io::Result<()> {
-        for (file, is_created) in self.files.iter().zip(&self.is_created) {
-            let file = is_created.load(Ordering::SeqCst).then(|| file.lock());
-            if let Some(file) = file.filter(|file| file.has_writes_of(group)) {
-                self.checkpoint(file)?;
-            }
-        }
-        Ok(())
+        self.lock_created_files()
+            .filter(|file| file.has_writes_of(group))
+            .try_for_each(|file| self.checkpoint(file))
+    }
+
+    /// Locks each file that may hold writes, in turn.
+    fn lock_created_files(&self) -> impl Iterator<Item = MutexGuard<'_, WalFile>> {
+        let files = self.files.iter().zip(&self.is_created);
+        let created = files.filter(|(_, is_created)| is_created.load(Ordering::SeqCst));
+        created.map(|(file, _)| file.lock())
     }
 
     /// Removes every copy of this Raft group's earlier writes, in the background. One file at a time, so appends use the other.
@@ -212,10 +215,8 @@ impl Wal {
         self.to_erase.lock().insert(group);
         let wal = Arc::clone(self);
         self.io.offload.run(Box::new(move || {
-            for file in &wal.files {
-                // The erasures that wait for this lock become one.
-                drop(file.lock());
-            }
+            // The erasures that wait for these locks become one.
+            wal.lock_created_files().for_each(drop);
             wal.erase_pending();
         }));
     }
@@ -237,8 +238,8 @@ impl Wal {
         for group in groups {
             self.checkpoint_group(*group)?;
         }
-        let zero = |file: &Mutex<WalFile>| self.zero(file.lock(), groups);
-        self.files.iter().try_for_each(zero)
+        self.lock_created_files()
+            .try_for_each(|file| self.zero(file, groups))
     }
 
     fn zero(&self, mut file: MutexGuard<'_, WalFile>, groups: &BTreeSet<u64>) -> io::Result<()> {
@@ -399,13 +400,13 @@ impl Wal {
     }
 }
 
-/// Syncs files, whose writes the device gets at the same time. The file system then commits their metadata at once, too.
-fn sync_together(mut files: impl Iterator<Item = io::Result<Arc<dyn DiskFile>>>) -> io::Result<()> {
+/// Syncs files. The device gets the writes of `at_once` of them at the same time, and the file system then commits their metadata together.
+fn sync_together(
+    mut files: impl Iterator<Item = io::Result<Arc<dyn DiskFile>>>,
+    at_once: usize,
+) -> io::Result<()> {
     loop {
-        let some: Vec<_> = files
-            .by_ref()
-            .take(SYNCED_TOGETHER)
-            .collect::<io::Result<_>>()?;
+        let some: Vec<_> = files.by_ref().take(at_once).collect::<io::Result<_>>()?;
         if some.is_empty() {
             return Ok(());
         }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use super::file::leave_empty;
 use super::header::{self, Condition};
-use super::scan::scan;
-use super::{FILE_NAMES, sync_together};
+use super::scan::{Reach, scan};
+use super::{FILE_NAMES, MAX_SYNCED_TOGETHER, sync_together};
 use crate::datadir::quarantine::Quarantine;
 use crate::datadir::suspect;
 use crate::disk::{self, Disk, DiskFile, Io, OpenMode};
@@ -57,13 +57,14 @@ pub(crate) struct Preview {
 fn read_log(
     disk: &dyn Disk,
     dir: &Path,
+    reach: Reach,
     mut each: impl FnMut(&str, u64, &[u8]) -> io::Result<()>,
 ) -> io::Result<Conditions> {
     let mut conditions = Vec::new();
     for name in FILE_NAMES {
         let path = dir.join(name);
         let condition = match disk.is_file(&path)? {
-            true => scan(disk.open(&path, OpenMode::Read)?.as_ref(), &mut each)?,
+            true => scan(disk.open(&path, OpenMode::Read)?.as_ref(), reach, &mut each)?,
             false => Condition::Unproven,
         };
         conditions.push((name, condition));
@@ -136,11 +137,12 @@ impl Segments<'_> {
 
 /// Writes what these segments hold back, and syncs them.
 fn close(io: &Io, segments: impl IntoIterator<Item = OpenSegment>) -> io::Result<()> {
-    sync_together(segments.into_iter().map(|segment| {
+    let files = segments.into_iter().map(|segment| {
         let OpenSegment { file, mut end, .. } = segment;
         let written = end.write_all_but(0, |bytes, pos| write_at(io, &*file, bytes, pos));
         written.map(|()| file)
-    }))
+    });
+    sync_together(files, MAX_SYNCED_TOGETHER)
 }
 
 fn write_at(io: &Io, file: &dyn DiskFile, bytes: &[u8], pos: u64) -> io::Result<()> {
@@ -213,14 +215,19 @@ fn replay_and_empty(io: &Io, dir: &Path, state: &NodeState, marks: &FileMarks) -
         open: BTreeMap::new(),
         opened: 0,
     };
-    let conditions = read_log(disk, dir, |name, pos, bytes| {
+    let groups = dependent_groups(state);
+    // The rest of a file is searched only for damage, which then concerns nobody.
+    let reach = match groups.is_empty() {
+        true => Reach::FirstRun,
+        false => Reach::WholeFile,
+    };
+    let conditions = read_log(disk, dir, reach, |name, pos, bytes| {
         segments.write(name, pos, bytes)
     })?;
     segments.close_all()?;
     if segments.opened > 0 {
         tracing::info!(segments = segments.opened, "replayed the write-ahead log");
     }
-    let groups = dependent_groups(state);
     if !groups.is_empty() {
         for name in conditions.torn() {
             tracing::warn!(path = %dir.join(name).display(), "the write-ahead log ends in an incomplete frame; a crash during a write is harmless, but damage there may have cost this node its last batches");
@@ -280,7 +287,7 @@ pub(crate) fn dependent_groups(state: &NodeState) -> Vec<u64> {
 pub(crate) fn preview(disk: &dyn Disk, dir: &Path) -> Preview {
     let data = dir.parent().unwrap_or(dir);
     let (mut incomplete, mut failed_comparison) = (BTreeSet::new(), None);
-    let read = read_log(disk, dir, |name, pos, bytes| {
+    let read = read_log(disk, dir, Reach::WholeFile, |name, pos, bytes| {
         let Some(path) = existing_segment(disk, data, name) else {
             return Ok(());
         };

@@ -19,6 +19,14 @@ const PEEKED_BYTES: usize = 64;
 /// A longer body is verified before it gets memory, since the length after the last frame is arbitrary.
 const MAX_UNVERIFIED_BYTES: u64 = 2 << 20;
 
+/// How much of a file is read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reach {
+    /// The valid frames at its start, which cannot show that none was lost.
+    FirstRun,
+    WholeFile,
+}
+
 /// What follows a run of valid frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stop {
@@ -48,6 +56,7 @@ fn judge(stop: Stop, after: After) -> Condition {
 /// Reads the file once, and holds one frame at a time.
 pub(super) fn scan(
     file: &dyn DiskFile,
+    reach: Reach,
     mut each: impl FnMut(&str, u64, &[u8]) -> io::Result<()>,
 ) -> io::Result<Condition> {
     let ([salt, copy], mut condition) = header::read(file)?;
@@ -55,7 +64,8 @@ pub(super) fn scan(
     let copy_fits = salt != copy && is_valid_at(file, copy, pos..len)?;
     let salt = if copy_fits { copy } else { salt };
     // A lost header leaves a salt that any producer knows, so a payload could pose as a frame.
-    let may_search = condition == Condition::Intact || !matches!(salt, 0 | u64::MAX);
+    let is_secret = condition == Condition::Intact || !matches!(salt, 0 | u64::MAX);
+    let may_search = is_secret && reach == Reach::WholeFile;
     loop {
         let (invalid, stop) = read_frames(file, salt, pos..len, &mut each)?;
         let after = may_search.then(|| search::after(file, salt, invalid..len));
@@ -234,7 +244,7 @@ mod tests {
             let file = file_with(vec![(vec![1; PAYLOAD], 7); 2], false);
             file.write_all_at(&[&bytes], pos).unwrap();
             let mut writes = 0;
-            let condition = scan(file.as_ref(), |_, _, _| {
+            let condition = scan(file.as_ref(), Reach::WholeFile, |_, _, _| {
                 writes += 1;
                 Ok(())
             });
@@ -256,7 +266,7 @@ mod tests {
             lengths.push(bytes.len());
             Ok(())
         };
-        let condition = scan(file.as_ref(), each).unwrap();
+        let condition = scan(file.as_ref(), Reach::WholeFile, each).unwrap();
         assert_eq!(lengths, [0, long, 9000, 5]);
         assert_eq!(condition, Condition::Intact);
     }
@@ -272,7 +282,9 @@ mod tests {
                 let mut found = written.clone();
                 (found[one], found[other]) = (!found[one], !found[other]);
                 file.write_all_at(&[&found], FIRST_FRAME_POS).unwrap();
-                let condition = scan(file.as_ref(), |_, _, _| panic!("no frame is valid"));
+                let condition = scan(file.as_ref(), Reach::WholeFile, |_, _, _| {
+                    panic!("no frame is valid")
+                });
                 assert_eq!(condition.unwrap(), Condition::Torn, "{one}, {other}");
             }
         }
@@ -291,7 +303,7 @@ mod tests {
             let zeros = vec![0; write + length];
             file.write_all_at(&[&zeros], FIRST_FRAME_POS).unwrap();
             let mut found = Vec::new();
-            let condition = scan(file.as_ref(), |_, _, bytes| {
+            let condition = scan(file.as_ref(), Reach::WholeFile, |_, _, bytes| {
                 found.push(bytes.len());
                 Ok(())
             });
@@ -313,11 +325,11 @@ mod tests {
                 && count.fetch_add(1, Ordering::Relaxed) + 1 == last.load(Ordering::Relaxed);
             fails.then(|| io::ErrorKind::Other.into())
         })));
-        let undisturbed = scan(file.as_ref(), |_, _, _| Ok(())).unwrap();
+        let undisturbed = scan(file.as_ref(), Reach::WholeFile, |_, _, _| Ok(())).unwrap();
         assert_eq!(undisturbed, Condition::Intact);
         failing.store(reads.swap(0, Ordering::Relaxed), Ordering::Relaxed);
         let mut writes = 0;
-        let condition = scan(file.as_ref(), |_, _, _| {
+        let condition = scan(file.as_ref(), Reach::WholeFile, |_, _, _| {
             writes += 1;
             Ok(())
         });
@@ -346,7 +358,10 @@ mod tests {
             let forged = forged.read_to_vec(200, FIRST_FRAME_POS).unwrap();
             let file = file_with(vec![(forged, 7)], false);
             file.write_all_at(&[&[fill; 512]], 0).unwrap();
-            let condition = scan(file.as_ref(), |_, _, _| panic!("no frame is valid")).unwrap();
+            let condition = scan(file.as_ref(), Reach::WholeFile, |_, _, _| {
+                panic!("no frame is valid")
+            })
+            .unwrap();
             assert_eq!(condition, Condition::Damaged);
         }
     }
@@ -358,7 +373,10 @@ mod tests {
         lookalike.put_u32_le(1 << 20);
         let file = file_with(vec![(lookalike.repeat(32 << 10), 7)], false);
         file.write_all_at(&[b"x"], FIRST_FRAME_POS + 1000).unwrap();
-        let condition = scan(file.as_ref(), |_, _, _| panic!("no frame is valid")).unwrap();
+        let condition = scan(file.as_ref(), Reach::WholeFile, |_, _, _| {
+            panic!("no frame is valid")
+        })
+        .unwrap();
         assert_eq!(condition, Condition::Damaged);
     }
 }

@@ -315,6 +315,22 @@ fn a_start_reads_the_log_once() {
 }
 
 #[test]
+fn a_start_after_a_clean_stop_reads_only_the_beginning_of_the_log() {
+    let disk = SimDisk::new();
+    let mut node = Node::sharing(&disk, 24 << 20);
+    node.produce(1, 30).unwrap();
+    for journal in &node.journals {
+        node.wait(journal.close()).unwrap();
+    }
+    assert_eq!(wal_lengths(&disk), [12 << 20; 2]);
+    let io = crate::journal_support::sim_io(&disk);
+    StateLog::open(io.clone(), &data().join("state")).unwrap();
+    let read = io.watch.counts().read_bytes;
+    assert!(read < 1 << 20, "{read}");
+    node.assert_survives(&disk);
+}
+
+#[test]
 fn a_replay_that_runs_out_of_descriptors_loses_nothing() {
     for failing in 0..3 * GROUPS {
         let disk = SimDisk::new();

@@ -19,6 +19,12 @@ cp "$binary" LICENSE "$context"
 dockerfile_after "FROM $RUST_IMAGE AS build" 'COPY imprint /' >"$context/Dockerfile"
 # An attestation would make the image a list, which publish.sh could not put into its own.
 BUILDX_NO_DEFAULT_ATTESTATIONS=1 docker build --build-arg RUNTIME_IMAGE -t "$IMAGE" "$context" >&2
+
+# The training ran another binary, and a published tag never moves.
+container=$(docker run --detach --network none "$IMAGE" dev)
+trap 'rm -rf "$context"; docker rm --force --volumes "$container" >/dev/null' EXIT
+docker exec "$container" imprint cluster wait-ready --timeout 2m >&2 || { docker logs "$container" >&2; die "the image does not start"; }
+
 node/deploy/scripts/release-archive.sh "$binary"
 node/deploy/scripts/debian-package.sh "$binary"
 node/deploy/scripts/release-image.sh

@@ -363,7 +363,7 @@ fn entry_body(entry: &Entry) -> Result<EntryBody, CodecError> {
         EntryPayload::Normal(AppRecord::Settings(settings)) => {
             EntryBody::single_part(entry_kind::SETTINGS, settings.encode())
         }
-        EntryPayload::Normal(AppRecord::Admitted { .. }) => {
+        EntryPayload::Normal(AppRecord::Admitted { .. } | AppRecord::Unread(_)) => {
             return Err(CodecError::UnstampedBatch(entry.log_id.index));
         }
     })

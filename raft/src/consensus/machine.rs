@@ -15,8 +15,9 @@
 //! * An unusable snapshot file leads to a longer replay, or to an error that names the file.
 
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -27,10 +28,12 @@ use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+use super::backlog::{Backlog, Needs};
 use super::snapshot::{
     DecodedSnapshot, FoundSnapshots, SnapshotFiles, SnapshotMetaOf, SnapshotOf, SnapshotOwner,
     SnapshotPosition,
 };
+use super::store::LogStore;
 use super::types::{
     AppRecord, Applied, Entry, LogId, StoredMembership, TypeConfig, decode_membership, log_id,
     log_pos,
@@ -133,6 +136,8 @@ pub(crate) struct GroupMachine(Arc<MachineCore>);
 
 struct MachineCore {
     journal: Arc<Journal>,
+    /// Set before Raft runs.
+    log: OnceLock<LogStore>,
     state: Mutex<MachineState>,
     /// Held while a job encodes the state. An entry waits for it, since waiting for `state` would block a thread of the runtime.
     encoding: tokio::sync::Mutex<()>,
@@ -211,6 +216,7 @@ impl GroupMachine {
         let newest = files.newest().map(|place| place.pos);
         let machine = GroupMachine(Arc::new(MachineCore {
             journal: Arc::clone(journal),
+            log: OnceLock::new(),
             state: Mutex::new(state),
             encoding: tokio::sync::Mutex::default(),
             high_watermark: Mutex::new(Some(commit)),
@@ -366,6 +372,55 @@ impl GroupMachine {
         let files = Arc::clone(&self.0.snapshot_files);
         let write = move || files.write_previous(&snap);
         self.0.journal.owner().write_patiently(write).await
+    }
+
+    pub(super) fn read_backlogs_from(&self, log: &LogStore) {
+        self.0.log.get_or_init(|| log.clone());
+    }
+
+    /// Applies the entries up to the placeholder at `upto`, and returns the result of that one.
+    async fn apply_backlog(
+        &self,
+        backlog: &mut Backlog,
+        indexes: &Range<u64>,
+        upto: u64,
+        needs: Needs,
+    ) -> io::Result<Applied> {
+        let log = self.0.log.get().expect("Raft runs");
+        loop {
+            let entry = backlog.next(log, indexes, upto, needs).await?;
+            let applied = self.apply_read(&entry).await?;
+            if entry.index() == upto {
+                // A batch that was passed over may have freed a trimmed segment.
+                self.wake_if_trimmed_upto(self.0.journal.start_offset());
+                return Ok(applied);
+            }
+        }
+    }
+
+    /// The rare cases are boxed, since each replica's task would otherwise hold their space.
+    async fn apply_read(&self, entry: &Entry) -> io::Result<Applied> {
+        match &entry.payload {
+            EntryPayload::Normal(AppRecord::Trim { upto }) => {
+                Box::pin(self.apply_trim(entry.log_id(), *upto)).await
+            }
+            EntryPayload::Normal(AppRecord::Void(payload)) if HistoryEntry::is_in(payload) => {
+                Box::pin(self.apply_history(entry.log_id(), payload.clone())).await
+            }
+            EntryPayload::Normal(AppRecord::Stamped(batch))
+                if self.0.has_state_machine && batch.is_stand_in() =>
+            {
+                let offset = batch.base_offset();
+                Err(io::Error::other(format!(
+                    "offset {offset} was given up, and this replica has no snapshot beyond it: replace its volume"
+                )))
+            }
+            _ if self.0.has_state_machine => {
+                let _not_encoding = self.0.encoding.lock().await;
+                Ok(self.apply_entry(entry))
+            }
+            _ => Ok(self.apply_entry(entry)),
+        }
     }
 
     /// Makes the trim durable before its proposer is answered, then wakes the snapshot task to purge.
@@ -569,29 +624,19 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
+        let mut backlog = Backlog::default();
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
-            // The rare cases are boxed, since each replica's task would otherwise hold their space.
             let applied = match &entry.payload {
-                EntryPayload::Normal(AppRecord::Trim { upto }) => {
-                    Box::pin(self.apply_trim(entry.log_id(), *upto)).await?
+                EntryPayload::Normal(AppRecord::Unread(indexes)) => {
+                    // The entries after a proposal are mostly proposals too.
+                    let needs = match self.0.has_state_machine || responder.is_some() {
+                        true => Needs::All,
+                        false => Needs::Ends,
+                    };
+                    Box::pin(self.apply_backlog(&mut backlog, indexes, entry.index(), needs)).await?
                 }
-                EntryPayload::Normal(AppRecord::Void(payload)) if HistoryEntry::is_in(payload) => {
-                    Box::pin(self.apply_history(entry.log_id(), payload.clone())).await?
-                }
-                EntryPayload::Normal(AppRecord::Stamped(batch))
-                    if self.0.has_state_machine && batch.is_stand_in() =>
-                {
-                    let offset = batch.base_offset();
-                    return Err(io::Error::other(format!(
-                        "offset {offset} was given up, and this replica has no snapshot beyond it: replace its volume"
-                    )));
-                }
-                _ if self.0.has_state_machine => {
-                    let _not_encoding = self.0.encoding.lock().await;
-                    self.apply_entry(&entry)
-                }
-                _ => self.apply_entry(&entry),
+                _ => self.apply_read(&entry).await?,
             };
             if let Some(responder) = responder {
                 responder.send(applied);

@@ -16,6 +16,7 @@
 //!
 //! This module must not know gRPC, topics, or how a segment looks on disk.
 
+mod backlog;
 mod catchup;
 pub(crate) mod codec;
 mod credit;

@@ -18,12 +18,14 @@ use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use futures_util::{Stream, StreamExt};
+use futures_util::Stream;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, impls};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::backlog::placeholders;
 use super::catchup::{CatchUpLimit, QuorumMonitor};
 use super::credit::LogCredit;
 use super::leadership::LatestTerm;
@@ -49,9 +51,6 @@ pub(crate) enum DamagedReadPolicy {
     ReplicaStopping,
 }
 
-/// The most bytes read at once for applying, unless a single batch is larger.
-const APPLY_READ_MAX_BYTES: u64 = 1 << 20;
-
 const MAX_TRIMMED_SKIPPED_PER_READ: u64 = 1024;
 
 /// Log storage and log reader of one group; clones share the journal.
@@ -70,6 +69,8 @@ pub(crate) struct LogStore {
     /// The index after the last read for replication. openraft has a clone for each follower.
     next_for_peer: Option<u64>,
     credit: LogCredit,
+    /// The terms in which this replica has led since it was opened.
+    led_terms: Arc<Mutex<Vec<u64>>>,
 }
 
 /// What a disk read for replication is charged to.
@@ -96,7 +97,12 @@ impl LogStore {
             latest_term: Arc::default(),
             next_for_peer: None,
             credit: LogCredit::default(),
+            led_terms: Arc::default(),
         }
+    }
+
+    pub(super) fn journal(&self) -> &Journal {
+        &self.journal
     }
 
     /// Avoids reading batches while openraft starts. For data partitions, which replay nothing: openraft then needs only the
@@ -128,7 +134,7 @@ impl LogStore {
     }
 
     /// Reads `from..to`, or a prefix of it. On damage, waits for a repair or a trim if [`DamagedReadPolicy`] says so.
-    async fn read(&self, from: u64, to: u64, max_bytes: u64) -> io::Result<Vec<Entry>> {
+    pub(super) async fn read(&self, from: u64, to: u64, max_bytes: u64) -> io::Result<Vec<Entry>> {
         match self.journal.read_cached(from, to, max_bytes) {
             Some(entries) => to_entries(entries),
             // Boxed, since the large future would otherwise be made and moved for each read.
@@ -291,11 +297,12 @@ fn damage_placeholder(pos: LogPos) -> Entry {
     Entry::new(log_id(pos), EntryPayload::Normal(AppRecord::Damaged))
 }
 
+fn to_entry(stored: StoredEntry) -> io::Result<Entry> {
+    from_journal(stored).map_err(io::Error::other)
+}
+
 fn to_entries(stored: Vec<StoredEntry>) -> io::Result<Vec<Entry>> {
-    stored
-        .into_iter()
-        .map(|entry| from_journal(entry).map_err(io::Error::other))
-        .collect()
+    stored.into_iter().map(to_entry).collect()
 }
 
 pub(super) fn data_bytes(entry: &Entry) -> u64 {
@@ -372,7 +379,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Ok(entries)
     }
 
-    /// Reads in chunks, because the backlog that a lagging replica must apply may not fit in memory.
+    /// The entries if all are in memory, or else placeholders; see [`super::backlog`].
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -381,24 +388,14 @@ impl RaftLogReader<TypeConfig> for LogStore {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (from, to) = bounds(&range);
-        let store = &*self;
-        let pieces = futures_util::stream::unfold(Some(from), move |from| {
-            async move {
-                let from = from.filter(|from| *from < to)?;
-                let piece = store.read(from, to, APPLY_READ_MAX_BYTES).await;
-                // An empty piece ends the stream, and openraft sees that entries are missing.
-                let next = match &piece {
-                    Ok(entries) => entries.last().map(|last| last.log_id().index + 1),
-                    Err(_) => None,
-                };
-                let entries: Vec<Result<Entry, io::Error>> = match piece {
-                    Ok(entries) => entries.into_iter().map(Ok).collect(),
-                    Err(error) => vec![Err(error)],
-                };
-                Some((futures_util::stream::iter(entries), next))
+        let entries = match self.journal.read_cached(from, to, u64::MAX) {
+            Some(cached) => cached.into_iter().map(to_entry).collect(),
+            None => {
+                let unread = placeholders(&self.journal, from..to, &self.led_terms.lock());
+                Vec::from_iter(unread.into_iter().map(Ok))
             }
-        });
-        Box::pin(pieces.flatten())
+        };
+        futures_util::stream::iter(entries)
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -460,6 +457,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         self.latest_term.note_term(vote.leader_id.term);
+        if vote.committed && vote.leader_id.voted_for == self.journal.owner().replica_id() {
+            let purged_term = self.journal.purged().map_or(0, |pos| pos.term);
+            let mut terms = self.led_terms.lock();
+            terms.retain(|term| *term >= purged_term);
+            terms.push(vote.leader_id.term);
+        }
         let record = VoteRecord {
             term: vote.leader_id.term,
             voted_for: Some(vote.leader_id.voted_for),

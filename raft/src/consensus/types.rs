@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -77,6 +78,8 @@ pub enum AppRecord {
     /// A placeholder for a batch that the leader cannot serve. It lets a follower that already has the entry confirm the
     /// match. Never appended.
     Damaged,
+    /// A placeholder for committed entries with these indexes, on their way to the state machine; see [`super::backlog`].
+    Unread(Range<u64>),
     /// A proposal that the append refused, replaced by its encoded outcome. Also carries changes of the producer limit and
     /// of the manifest.
     Void(Bytes),
@@ -99,6 +102,7 @@ impl fmt::Display for AppRecord {
                 batch.span()
             ),
             AppRecord::Damaged => f.write_str("damaged batch"),
+            AppRecord::Unread(indexes) => write!(f, "unread entries {indexes:?}"),
             AppRecord::Void(outcome) => write!(f, "void, {} bytes", outcome.len()),
             AppRecord::Trim { upto } => write!(f, "trim below offset {upto}"),
             AppRecord::Settings(settings) => write!(f, "{settings:?}"),
@@ -256,7 +260,7 @@ pub(crate) fn to_journal(entry: Entry) -> Result<NewEntry, PlaceholderAppendErro
             turn,
         },
         EntryPayload::Normal(AppRecord::Stamped(batch)) => NewEntry::Data { pos, batch },
-        EntryPayload::Normal(AppRecord::Damaged) => return Err(PlaceholderAppendError(pos)),
+        EntryPayload::Normal(AppRecord::Damaged | AppRecord::Unread(_)) => return Err(PlaceholderAppendError(pos)),
         EntryPayload::Normal(AppRecord::Void(outcome)) => {
             control_entry(pos, ControlKind::Void(outcome))
         }

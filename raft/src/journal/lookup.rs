@@ -86,6 +86,13 @@ impl Journal {
         Ok(Some(located.header.base_offset))
     }
 
+    /// The index of the first control entry from `index` on, or `u64::MAX`.
+    pub(crate) fn end_of_batches(&self, index: u64) -> u64 {
+        let inner = self.inner.lock();
+        let next = inner.metadata.controls.range(index..).next();
+        next.map_or(u64::MAX, |(index, _)| *index)
+    }
+
     /// The largest leader epoch (term) at or below `epoch` (0 if none is known), and its end offset: the start of the next
     /// epoch, or the log end offset.
     pub fn end_of_epoch(&self, epoch: u64) -> (u64, u64) {

@@ -285,6 +285,7 @@ impl Groups {
         if !keeps_state {
             store = store.without_replay();
         }
+        machine.read_backlogs_from(&store);
         let config = self.raft_config_for(id);
         let history = ReplicaHistory::open(&self.history, &journal).await;
         let raft = Raft::new(

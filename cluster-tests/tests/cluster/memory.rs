@@ -1,6 +1,8 @@
 //! Resident memory of real nodes, against their configured budgets.
 
-use imprint_client::{BatchBuilder, BatchLimits, Message, RetryUnknown, SendOptions};
+use imprint_client::{
+    BatchBuilder, BatchLimits, Message, ProducerBatch, RetryUnknown, SendOptions,
+};
 use imprint_cluster_tests::cluster::{Cluster, PATIENCE};
 use imprint_corpus::eventually;
 use imprint_proto::v1::{self, log_service_client::LogServiceClient, position::At};
@@ -59,6 +61,63 @@ async fn an_empty_node_has_a_small_heap() {
     assert!(heap < 10 * MIB, "{heap} bytes");
 }
 
+/// The new leader commits nothing until the returning node has its whole log, so that node then applies all of it at once.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_returning_node_does_not_hold_its_backlog() {
+    const BACKLOG_MIB: u64 = 256;
+    let mut cluster =
+        Cluster::start_with(&[("IMPRINT_STORAGE_TAIL_CACHE_TOTAL_BYTES", "8MiB")]).await;
+    cluster.create_topic(TOPIC, &[]).await;
+    let (leader, absent) = (
+        cluster.leader_of(TOPIC).await,
+        cluster.follower_of(TOPIC).await,
+    );
+    let before = peak_bytes(cluster.pid(absent));
+    cluster.kill(absent);
+    let (batch, client) = (batch_of_1000(1024), cluster.client());
+    for _ in 0..BACKLOG_MIB {
+        client
+            .send(TOPIC, 0, &batch, retrying())
+            .await
+            .expect("two nodes are up");
+    }
+    cluster.kill(leader);
+    cluster.start_node(absent);
+    let last = eventually!(
+        within = 3 * PATIENCE,
+        "a write",
+        client.send(TOPIC, 0, &batch, retrying()).await.ok()
+    )
+    .await;
+    let (offset, node) = (last.last_offset.to_string(), absent.to_string());
+    cluster.imprint_ok(&[
+        "consume", TOPIC, "--from", &offset, "--count", "1", "--at", &node,
+    ]);
+    let grown = peak_bytes(cluster.pid(absent)).saturating_sub(before) / MIB;
+    assert!(grown < BACKLOG_MIB / 2, "grew by {grown} MiB");
+}
+
+fn batch_of_1000(message_bytes: usize) -> ProducerBatch {
+    let mut builder = BatchBuilder::new(BatchLimits::default());
+    let payload = vec![7; message_bytes];
+    for _ in 0..1000 {
+        let message = Message {
+            payload: &payload,
+            ..Message::default()
+        };
+        builder.push(message).expect("fits");
+    }
+    builder.build().expect("a batch")
+}
+
+/// On a busy machine an attempt can time out, and a duplicate does no harm here.
+fn retrying() -> SendOptions {
+    SendOptions {
+        retry_unknown: RetryUnknown::Yes,
+        ..SendOptions::default()
+    }
+}
+
 /// Subscribes and takes nothing. Every other reader asks for less than a batch, and still gets a whole one.
 async fn stall(channel: Channel, reader: u64) {
     let request = v1::SubscribeRequest {
@@ -100,23 +159,10 @@ async fn slow_readers(count: u64, message_bytes: usize) {
     let leader = cluster.leader_of(TOPIC).await;
     let before = peak_bytes(cluster.pid(leader));
 
-    let mut builder = BatchBuilder::new(BatchLimits::default());
-    let payload = vec![7; message_bytes];
-    for _ in 0..1000 {
-        let message = Message {
-            payload: &payload,
-            ..Message::default()
-        };
-        builder.push(message).expect("fits");
-    }
-    let (batch, client) = (builder.build().expect("a batch"), cluster.client());
+    let (batch, client) = (batch_of_1000(message_bytes), cluster.client());
     let produce = async || {
-        // On a busy machine an attempt can time out, and a duplicate does no harm here.
-        let options = SendOptions {
-            retry_unknown: RetryUnknown::Yes,
-            ..SendOptions::default()
-        };
-        let sends = (0..5 * 1024 / message_bytes).map(|_| client.send(TOPIC, 0, &batch, options));
+        let sends =
+            (0..5 * 1024 / message_bytes).map(|_| client.send(TOPIC, 0, &batch, retrying()));
         futures_util::future::try_join_all(sends)
             .await
             .expect("stored");

@@ -352,7 +352,7 @@ impl ImprintReader {
 #[async_trait]
 impl Reader for ImprintReader {
     async fn read(&mut self, offset: u64, pace: Pace) -> Result<Fetched, ReadError> {
-        let (max_bytes, max_wait, permit) = match pace {
+        let (max_bytes, max_wait, mut permit) = match pace {
             Pace::Tail => (TAIL_BYTES, TAIL_WAIT, None),
             Pace::Backlog => (
                 BACKLOG_BYTES,
@@ -389,6 +389,16 @@ impl Reader for ImprintReader {
                 });
             }
         };
+        // A reply has at least one batch, however large.
+        if permit.is_none() && reply.batches.len() > TAIL_BYTES as usize {
+            permit = Arc::clone(&self.source.backlog_polls)
+                .try_acquire_owned()
+                .ok();
+            if permit.is_none() {
+                drop(reply);
+                return self.read(offset, Pace::Backlog).await;
+            }
+        }
         let staleness = Duration::from_millis(reply.staleness_ms);
         if staleness > MAX_STALENESS && reply.batches.is_empty() {
             return Err(SourceError(

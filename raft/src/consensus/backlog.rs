@@ -19,8 +19,17 @@ use crate::journal::{Journal, LogPos};
 const APPLY_READ_MAX_BYTES: u64 = 1 << 20;
 
 /// The placeholders for the entries at `indexes`. Only those of `led_terms` can have been proposed here.
-pub(super) fn placeholders(journal: &Journal, indexes: Range<u64>, led_terms: &[u64]) -> Vec<Entry> {
-    let pos_at = |index| Some(LogPos { term: journal.term_at(index)?, index });
+pub(super) fn placeholders(
+    journal: &Journal,
+    indexes: Range<u64>,
+    led_terms: &[u64],
+) -> Vec<Entry> {
+    let pos_at = |index| {
+        Some(LogPos {
+            term: journal.term_at(index)?,
+            index,
+        })
+    };
     let Some((first, last)) = pos_at(indexes.start).zip(pos_at(indexes.end - 1)) else {
         return Vec::new();
     };
@@ -34,7 +43,11 @@ pub(super) fn placeholders(journal: &Journal, indexes: Range<u64>, led_terms: &[
     positions.push(last);
     positions.dedup();
     let unread = || EntryPayload::Normal(AppRecord::Unread(indexes.clone()));
-    Vec::from_iter(positions.into_iter().map(|pos| Entry::new(log_id(pos), unread())))
+    Vec::from_iter(
+        positions
+            .into_iter()
+            .map(|pos| Entry::new(log_id(pos), unread())),
+    )
 }
 
 /// Which entries a state machine needs.

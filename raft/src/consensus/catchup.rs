@@ -18,6 +18,7 @@ use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::type_config::alias::WatchReceiverOf;
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::Groups;
@@ -32,6 +33,10 @@ const BURST: Duration = Duration::from_millis(100);
 /// An entry that stays uncommitted for this long shows that the in-sync replicas are not enough.
 const COMMIT_STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// So many reads of a backlog, of up to 1 MiB or one batch, may be in memory on their way to followers, and as many more
+/// where a quorum waits for them.
+const READS_IN_MEMORY: usize = 16;
+
 /// A byte rate limit that the catch-up reads of a node share.
 #[derive(Debug)]
 pub(crate) struct CatchUpLimit {
@@ -41,6 +46,9 @@ pub(crate) struct CatchUpLimit {
     next_read_at: Mutex<Option<Instant>>,
     /// Orders those who pay ahead, so that small requests cannot starve a large one.
     queue: tokio::sync::Mutex<()>,
+    /// These two apply even where the rate does not.
+    pub(super) reads_in_memory: Arc<Semaphore>,
+    pub(super) reads_for_quorum: Arc<Semaphore>,
 }
 
 impl CatchUpLimit {
@@ -49,6 +57,8 @@ impl CatchUpLimit {
             bytes_per_second: bytes_per_second.into(),
             next_read_at: Mutex::new(None),
             queue: tokio::sync::Mutex::new(()),
+            reads_in_memory: Arc::new(Semaphore::new(READS_IN_MEMORY)),
+            reads_for_quorum: Arc::new(Semaphore::new(READS_IN_MEMORY)),
         })
     }
 
@@ -151,6 +161,13 @@ impl QuorumMonitor {
             }
         }
         None
+    }
+
+    /// Whether this is a partition with a learner.
+    pub(super) fn is_moving(&self) -> bool {
+        let metrics = self.metrics.borrow_watched();
+        let mut learners = metrics.membership_config.membership().non_write_voter_ids();
+        self.move_throttle.is_some() && learners.next().is_some()
     }
 
     /// Whether a live learner, and no live voter, lacks the entry at `index`. openraft does not say which replica a read is

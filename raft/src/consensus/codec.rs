@@ -480,7 +480,10 @@ fn entry_from_wire(wire: EntryWire, group: u64) -> Result<Entry, CodecError> {
                 upto: u64::from_le_bytes(upto),
             })
         }
-        entry_kind::VOID => EntryPayload::Normal(AppRecord::Void(wire.body)),
+        // A copy, since the log keeps it in memory, and a slice would keep the whole request.
+        entry_kind::VOID => {
+            EntryPayload::Normal(AppRecord::Void(Bytes::copy_from_slice(&wire.body)))
+        }
         entry_kind::DAMAGED => EntryPayload::Normal(AppRecord::Damaged),
         entry_kind::SETTINGS => EntryPayload::Normal(AppRecord::Settings(
             RollSettings::decode(wire.body)

@@ -634,7 +634,8 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
                         true => Needs::All,
                         false => Needs::Ends,
                     };
-                    Box::pin(self.apply_backlog(&mut backlog, indexes, entry.index(), needs)).await?
+                    Box::pin(self.apply_backlog(&mut backlog, indexes, entry.index(), needs))
+                        .await?
                 }
                 _ => self.apply_read(&entry).await?,
             };

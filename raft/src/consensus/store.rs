@@ -18,12 +18,14 @@ use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use futures_util::Stream;
+use imprint_proto::batch::StampedBatch;
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, impls};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use super::backlog::placeholders;
 use super::catchup::{CatchUpLimit, QuorumMonitor};
@@ -62,7 +64,7 @@ pub(crate) struct LogStore {
     /// Set once Raft runs on this store.
     quorum_monitor: Arc<OnceLock<QuorumMonitor>>,
     install_lock: SnapshotInstallLock,
-    /// While true, single-entry reads of batches return a [`LogStore::term_only_entry`]. Cleared once openraft has loaded the
+    /// While true, reads of batches return a [`LogStore::term_only_entry`]. Cleared once openraft has loaded the
     /// terms.
     is_starting: Arc<AtomicBool>,
     pub(super) latest_term: Arc<LatestTerm>,
@@ -219,7 +221,11 @@ impl LogStore {
             allowed = self.wait_for_limit(from, max_bytes) => allowed,
             balance = credit.wait_for_balance(&self.journal) => (Payer::Credit, balance.min(max_bytes)),
         };
-        let entries = self.read_or_placeholder(from, to, max_bytes).await?;
+        let permit = self.wait_for_memory(from).await;
+        let mut entries = self.read_or_placeholder(from, to, max_bytes).await?;
+        if let Some(permit) = permit {
+            hold_until_sent(&mut entries, permit)?;
+        }
         let bytes = entries.iter().map(data_bytes).sum();
         match payer {
             Payer::Limit(limit) => limit.charge(bytes),
@@ -227,6 +233,30 @@ impl LogStore {
             Payer::Nobody => credit = LogCredit::default(),
         }
         Ok((entries, credit))
+    }
+
+    /// Waits until another read of a backlog may be in memory. Reads that the quorum needs do not wait for a slow follower's.
+    async fn wait_for_memory(&self, from: u64) -> Option<OwnedSemaphorePermit> {
+        // Producers bound the uncommitted entries. Moves are few, and their throttle may keep a read for long.
+        let is_committed = self
+            .journal
+            .committed()
+            .is_some_and(|pos| from <= pos.index);
+        let quorum = self.quorum_monitor.get();
+        let quorum = quorum.filter(|quorum| is_committed && !quorum.is_moving())?;
+        let limit = &self.catch_up_limit;
+        let for_quorum = async {
+            quorum
+                .wait_until_lagging_replica_needed(&self.journal)
+                .await;
+            Arc::clone(&limit.reads_for_quorum).acquire_owned().await
+        };
+        tokio::select! {
+            biased;
+            permit = Arc::clone(&limit.reads_in_memory).acquire_owned() => permit.ok(),
+            permit = for_quorum => permit.ok(),
+            () = quorum.wait_until_maybe_unwanted(from) => None,
+        }
     }
 
     /// Waits until entry `from` may be read from the disk, and returns how much of `max_bytes`. Reads for learners obey the move
@@ -281,16 +311,34 @@ impl LogStore {
         }
     }
 
-    /// While openraft starts, it reads single entries only to learn their terms. A blank entry with the same log id answers
-    /// that without reading a segment, which may be damaged.
-    fn term_only_entry(&self, from: u64, to: u64) -> Option<Entry> {
-        let one = from.checked_add(1) == Some(to);
-        if !one || !self.is_starting.load(Ordering::Acquire) {
-            return None;
-        }
-        let pos = self.journal.data_pos(from)?;
+    /// While openraft starts, it reads entries only to learn their terms and the memberships. A blank entry with the same log id
+    /// answers that without reading a segment, which may be damaged, or a batch, which may be large.
+    fn term_only_entry(&self, index: u64) -> Option<Entry> {
+        let pos = self.journal.data_pos(index);
+        let pos = pos.filter(|_| self.is_starting.load(Ordering::Acquire))?;
         Some(Entry::new_blank(log_id(pos)))
     }
+}
+
+/// Ties `permit` to the bytes of the first batch, which live until the request is sent or given up.
+fn hold_until_sent(entries: &mut [Entry], permit: OwnedSemaphorePermit) -> io::Result<()> {
+    struct Permitted(
+        Bytes,
+        #[expect(dead_code, reason = "only held")] OwnedSemaphorePermit,
+    );
+    impl AsRef<[u8]> for Permitted {
+        fn as_ref(&self) -> &[u8] {
+            &self.0
+        }
+    }
+    for entry in entries {
+        if let EntryPayload::Normal(AppRecord::Stamped(batch)) = &mut entry.payload {
+            let bytes = Bytes::from_owner(Permitted(batch.to_contiguous(), permit));
+            *batch = StampedBatch::from_contiguous(bytes).map_err(io::Error::other)?;
+            break;
+        }
+    }
+    Ok(())
 }
 
 fn damage_placeholder(pos: LogPos) -> Entry {
@@ -360,20 +408,21 @@ impl RaftLogReader<TypeConfig> for LogStore {
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
         let (from, to) = bounds(&range);
-        if let Some(entry) = self.term_only_entry(from, to) {
-            return Ok(vec![entry]);
-        }
-        let mut entries = self.read(from, to, u64::MAX).await?;
+        let (mut entries, mut next) = (Vec::new(), from);
         // A read can stop early at the end of a trimmed range, but openraft expects the whole range.
-        while let Some(last) = entries.last().map(RaftEntry::log_id)
-            && last.index + 1 < to
-            && self.journal.last() > Some(log_pos(&last))
-        {
-            let next = last.index + 1;
-            let more = self.read(next, to, u64::MAX).await?;
-            if more.is_empty() {
-                break;
-            }
+        while next < to {
+            // A budget of 0 allows one entry.
+            let max_bytes = if self.is_starting.load(Ordering::Acquire) {
+                0
+            } else {
+                u64::MAX
+            };
+            let more = match self.term_only_entry(next) {
+                Some(entry) => vec![entry],
+                None => self.read(next, to, max_bytes).await?,
+            };
+            let Some(last) = more.last() else { break };
+            next = last.index() + 1;
             entries.extend(more);
         }
         Ok(entries)

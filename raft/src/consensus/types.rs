@@ -260,7 +260,9 @@ pub(crate) fn to_journal(entry: Entry) -> Result<NewEntry, PlaceholderAppendErro
             turn,
         },
         EntryPayload::Normal(AppRecord::Stamped(batch)) => NewEntry::Data { pos, batch },
-        EntryPayload::Normal(AppRecord::Damaged | AppRecord::Unread(_)) => return Err(PlaceholderAppendError(pos)),
+        EntryPayload::Normal(AppRecord::Damaged | AppRecord::Unread(_)) => {
+            return Err(PlaceholderAppendError(pos));
+        }
         EntryPayload::Normal(AppRecord::Void(outcome)) => {
             control_entry(pos, ControlKind::Void(outcome))
         }

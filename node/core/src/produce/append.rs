@@ -113,6 +113,15 @@ impl Produce {
             .await?;
         let (bytes, messages) = (batch.batch_length(), batch.span());
         let (expected, deadline) = (target.expected_offset, context.deadline);
+        // A refusal by the log leaves an entry that every replica keeps in memory. A producer's retry must get its first offsets.
+        if let Some(expected) = expected.filter(|_| batch.producer().is_none()) {
+            let offsets = replica.offsets();
+            if expected < offsets.commit {
+                let next = offsets.end;
+                let mismatch = ProposeError::OffsetMismatch { expected, next };
+                return Err(append_failure(metrics, mismatch).into());
+            }
+        }
         let proposed_at = Instant::now();
         let outcome: Outcome = match target.lane {
             Some(lane) => {

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::CONTROLLER;
+use imprint_node_state::backend::ProposeError;
 use imprint_node_state::disk_space::NodeRoom;
 use imprint_node_state::forward::{ForwardReply, Forwarded, calls::Op, wire::encode};
 use imprint_proto::ids::NodeId;
@@ -209,6 +210,11 @@ async fn an_expected_offset_is_compared() {
     core.call(expecting(0), &context())
         .await
         .expect("as expected");
+    // A proposal would get this failure: a batch that is certain to be refused must leave no entry.
+    cluster.group(1).state.lock().fail_next = Some(ProposeError::OffsetMismatch {
+        expected: 0,
+        next: 9,
+    });
     let failure = core
         .call(expecting(0), &context())
         .await

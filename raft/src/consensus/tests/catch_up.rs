@@ -4,15 +4,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use imprint_proto::ids::NodeId;
 use tokio::time::Instant;
 
-use super::super::{Group, Groups, GroupsConfig, Reconfigured, ReplicaNode};
-use super::cluster::{TestCluster, all_commit, batch, deadline, leader};
+use super::super::{Group, Groups, GroupsConfig, NoMachine, Reconfigured, ReplicaNode};
+use super::cluster::{
+    MakeMachine, TestCluster, all_commit, batch, deadline, hand_over, io_on, leader,
+};
 use super::history_files::{
     self, GROUP, Replicas, adopt, files, follower, open_with_spare_replica, run_merge, term,
     until_equal, voters, with_spare_replica,
 };
+use super::links::{Links, ms};
+use super::snapshots::Digest;
+use crate::disk::SimDisk;
 
 const LIMIT: u64 = 1 << 20;
 const BATCH_BYTES: usize = 32 << 10;
@@ -126,6 +132,68 @@ async fn a_history_file_that_is_written_during_a_move_is_not_throttled() {
 
     run_merge(&leading).await.expect("a majority is up");
     until_equal(&replicas).await;
+}
+
+/// Node 2 can commit nothing until node 3 has its backlog, and has proposals that wait meanwhile. None of it stays in the tail caches.
+#[tokio::test(start_paused = true)]
+async fn a_backlog_that_has_left_memory_is_applied_in_order_and_its_proposers_are_answered() {
+    let machines: [MakeMachine; 2] = [|_| Box::new(NoMachine), |_| Box::new(Digest::default())];
+    for machine in machines {
+        let no_cache = |_| io_on(&SimDisk::new()).with_tail_budget(0);
+        let cluster = TestCluster::start_on(3, GroupsConfig::default(), no_cache).await;
+        let replicas = cluster.open_group_with(GROUP, machine).await;
+        hand_over(&replicas, 1).await;
+        cluster.cut_off(3);
+        write(&replicas[&1], 100).await;
+        cluster.heal(3);
+        cluster.cut_off(1);
+        eventually!("node 2 leads", replicas[&2].is_leader()).await;
+        let propose = |_| replicas[&2].propose(batch(GROUP, b"later"), None, deadline());
+        let answers = futures_util::future::try_join_all((0..5).map(propose)).await;
+        let offsets = answers
+            .expect("a majority is up")
+            .into_iter()
+            .map(|it| it.last_offset);
+        assert_eq!(Vec::from_iter(offsets), [100, 101, 102, 103, 104]);
+        cluster.heal(1);
+        all_commit(&replicas, 105).await;
+        let state = |id| {
+            replicas[&id]
+                .machine
+                .snapshot_state_machine()
+                .map(|it| it.machine_state)
+        };
+        assert_eq!([state(2), state(3)], [state(1), state(1)]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_reads_little_ahead_of_a_follower_that_lags_in_many_partitions() {
+    const GROUPS: u64 = 120;
+    const BYTES: usize = 128 << 10;
+    let no_cache = |_| io_on(&SimDisk::new()).with_tail_budget(0);
+    let config = GroupsConfig {
+        catch_up_bytes_per_second: 0,
+        ..GroupsConfig::default()
+    };
+    let cluster = Links::new(ms(2), 40).cluster_on(3, config, no_cache).await;
+    let groups = join_all((1..=GROUPS).map(|id| cluster.open_group(id))).await;
+    cluster.cut_off(3);
+    for replicas in &groups {
+        let leading = leader(replicas);
+        let proposed = leading.propose(batch(leading.id(), &[7; BYTES]), None, deadline());
+        proposed.await.expect("a majority is up");
+    }
+    let read = || cluster.nodes[&1].groups.io.watch.counts().read_bytes / BYTES as u64;
+    let (before, mut most_ahead) = (read(), 0);
+    cluster.heal(3);
+    eventually!("node 3 has every batch", {
+        let arrived = groups.iter().map(|it| it[&3].journal().next_offset()).sum();
+        most_ahead = most_ahead.max((read() - before).saturating_sub(arrived));
+        arrived == GROUPS
+    })
+    .await;
+    assert!((1..GROUPS * 2 / 3).contains(&most_ahead), "{most_ahead}");
 }
 
 /// No node comes back, so only the replica itself can wake the leader.

@@ -12,7 +12,7 @@ IMAGE=imprint:dev
 # Compose would build and run the image of this name instead.
 unset CLUSTER_IMAGE
 # The releases whose gRPC calls and data must keep working, newest first.
-RELEASES=(240f70a3 78a590eb 6d8901d7 b65e3bdc 9e011427 a122153 48542ef)
+RELEASES=(a526bef6 240f70a3 78a590eb 6d8901d7 b65e3bdc 9e011427 a122153 48542ef)
 
 say() { printf '%s\n' "$*" >&2; }
 die() { say "error: $*"; exit 1; }

@@ -3,6 +3,7 @@
 mod forwarded;
 mod gaps;
 mod indexes;
+mod kills;
 mod offline;
 mod settings;
 
@@ -29,8 +30,9 @@ use crate::kafka_clients::sizes::{assert_stored, cluster_with_limit, produce_sim
 use crate::mirror::{QUICK, ok, says, wait_says, wait_state};
 use crate::mixed_versions::{TOPIC, refused_envelopes, restart_with, upgrade_at_once};
 
-/// The variables that name the binaries of the last release, and of the releases of logical versions 7 to 2.
+/// The variables that name the binaries of the last release, and of the releases of logical versions 8 to 2.
 pub const LAST: &str = "CLUSTER_TESTS_RELEASED_BIN";
+pub const VERSION_8: &str = "CLUSTER_TESTS_VERSION_8_BIN";
 pub const VERSION_7: &str = "CLUSTER_TESTS_VERSION_7_BIN";
 pub const VERSION_6: &str = "CLUSTER_TESTS_VERSION_6_BIN";
 pub const VERSION_5: &str = "CLUSTER_TESTS_VERSION_5_BIN";
@@ -102,7 +104,13 @@ async fn a_rolling_upgrade_from_version_7_is_rolled_back_and_calls_are_forwarded
 #[ignore = "needs the released binary"]
 async fn a_rolling_upgrade_from_the_last_release_is_rolled_back_and_calls_are_forwarded_both_ways()
 {
-    upgrade_with_features(binary_in(LAST), 8, Contents::Version6).await;
+    upgrade_with_features(binary_in(LAST), 9, Contents::Version6).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary"]
+async fn a_rolling_upgrade_from_version_8_is_rolled_back_and_calls_are_forwarded_both_ways() {
+    upgrade_with_features(binary_in(VERSION_8), 8, Contents::Version6).await;
 }
 
 /// Both releases apply the controller's log, so they must agree on each change of a protected topic.
@@ -254,7 +262,7 @@ async fn mirroring_compression_and_schemas_go_on_during_an_upgrade_from_version_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
 async fn mirroring_compression_and_schemas_go_on_during_an_upgrade_from_the_last_release() {
-    upgrade_while_mirroring(binary_in(LAST), 8).await;
+    upgrade_while_mirroring(binary_in(LAST), 9).await;
 }
 
 async fn upgrade_while_mirroring(released: PathBuf, version: u32) {

@@ -13,8 +13,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::support::{
-    Process, create_partitioned, installed, java, produce_numbers, read_natively,
-    start_last_release,
+    Process, create_partitioned, installed, java, produce_numbers, read_natively, start_version_8,
 };
 
 const COPIERS: [&str; 2] = ["java", "franz-go"];
@@ -124,7 +123,7 @@ async fn each_number_is_copied_once_across_4_kills() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary and Kafka clients"]
 async fn long_each_number_is_copied_once_across_an_upgrade() {
-    copy_across_kills(start_last_release().await, 9).await;
+    copy_across_kills(start_version_8().await, 9).await;
 }
 
 /// The partitions that the copiers read and write, and those of their coordinators.

@@ -8,15 +8,15 @@ use imprint_corpus::eventually;
 
 use super::cut_off::{Producer, pass};
 use super::support::{Process, java, kcat, run};
-use crate::released::{LAST, binary_in};
+use crate::released::{VERSION_8, binary_in};
 
-/// The `released` nodes run 0.1.5.
+/// The `released` nodes run 0.1.8.
 pub async fn start(released: &[u64]) -> Cluster {
     let mut cluster = Cluster::prepare_growing(5, 0).await;
     cluster.set(&[("IMPRINT_BALANCE_LEADERS", "false")]);
     cluster.enable_kafka();
     for node in released {
-        cluster.use_binary(*node, binary_in(LAST));
+        cluster.use_binary(*node, binary_in(VERSION_8));
     }
     cluster.start_all().await;
     cluster.wait_version(8).await;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use imprint_client::ClientOptions;
 use imprint_cluster_tests::cluster::{Cluster, PATIENCE, binary};
 
-use super::support::{Process, installed, start_last_release};
+use super::support::{Process, installed, start_version_8};
 
 const TOPIC: &str = "numbers";
 /// For the job to make progress. It includes Flink's start and its pauses between restarts.
@@ -51,7 +51,7 @@ async fn long_flink_writes_exactly_once_across_a_restore_and_a_kill_of_each_node
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary and Kafka clients"]
 async fn long_flink_writes_exactly_once_across_an_upgrade() {
-    write_across_kills(start_last_release().await).await;
+    write_across_kills(start_version_8().await).await;
 }
 
 /// A killed node comes back with today's binary.

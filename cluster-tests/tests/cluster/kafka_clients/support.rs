@@ -14,7 +14,7 @@ use imprint_corpus::eventually;
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 
-use crate::released::{LAST, binary_in};
+use crate::released::{VERSION_8, binary_in};
 
 pub const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -150,10 +150,10 @@ pub async fn cluster_with(topic: &str) -> Cluster {
     cluster
 }
 
-/// A cluster of the last release, with Kafka listeners.
-pub async fn start_last_release() -> Cluster {
+/// A cluster of 0.1.8, with Kafka listeners.
+pub async fn start_version_8() -> Cluster {
     let mut cluster = Cluster::prepare().await;
-    (1..=3).for_each(|id| cluster.use_binary(id, binary_in(LAST)));
+    (1..=3).for_each(|id| cluster.use_binary(id, binary_in(VERSION_8)));
     cluster.enable_kafka();
     cluster.start_all().await;
     cluster.wait_version(8).await;

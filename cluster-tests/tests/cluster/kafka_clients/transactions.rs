@@ -12,7 +12,7 @@ use imprint_corpus::eventually;
 
 use super::compaction::compact;
 use super::support::{
-    Process, create_partitioned, java, kcat, read_natively, run, start_last_release, tool,
+    Process, create_partitioned, java, kcat, read_natively, run, start_version_8, tool,
 };
 
 const CHANGELOG: &str = "word-count-totals-changelog";
@@ -69,7 +69,7 @@ async fn long_kafka_streams_counts_exactly_once_across_ten_kills() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary and Kafka clients"]
 async fn long_kafka_streams_counts_exactly_once_across_an_upgrade() {
-    count_across_kills(start_last_release().await).await;
+    count_across_kills(start_version_8().await).await;
 }
 
 async fn count_across_kills(mut cluster: Cluster) {

@@ -3,14 +3,14 @@
 use imprint_cluster_tests::cluster::binary;
 use imprint_cluster_tests::fixture::transactions::store;
 
-use super::{LAST, binary_in};
+use super::{VERSION_8, binary_in};
 use crate::give_up::{create, give_up_with, lone_node, produce, producer, read, stored, wait_read};
 use crate::mirror::ok;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
 async fn the_gaps_of_the_last_release_read_the_same() {
-    let mut cluster = lone_node(binary_in(LAST)).await;
+    let mut cluster = lone_node(binary_in(VERSION_8)).await;
     let group = create(&cluster, "t", "").await;
     let mut producer = producer(&cluster, "id").await;
     for (text, commit) in [
@@ -30,7 +30,7 @@ async fn the_gaps_of_the_last_release_read_the_same() {
     let log = stored(&cluster, 1, group);
     // A commit marker, an abort marker, and a record.
     [1, 3, 4].iter().for_each(|at| log[*at].damage());
-    give_up_with(&binary_in(LAST), &cluster.node(1).data_dir, group);
+    give_up_with(&binary_in(VERSION_8), &cluster.node(1).data_dir, group);
     cluster.start_all().await;
     let before = read(&cluster, "t");
     assert!(before.ends_with("last\n"), "{before}");

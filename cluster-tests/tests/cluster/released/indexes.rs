@@ -7,7 +7,7 @@ use imprint_cluster_tests::cluster::{Cluster, binary};
 use imprint_cluster_tests::fixture::transactions::store;
 use imprint_cluster_tests::tamper::files_below;
 
-use super::{LAST, VERSION_7, binary_in};
+use super::{VERSION_7, VERSION_8, binary_in};
 use crate::mirror::ok;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -19,7 +19,7 @@ async fn a_rollback_to_version_7_with_writes_and_a_second_upgrade_serve_the_same
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
 async fn a_rollback_to_the_last_release_with_writes_and_a_second_upgrade_serve_the_same_records() {
-    take_turns(&binary_in(LAST), "8").await;
+    take_turns(&binary_in(VERSION_8), "8").await;
 }
 
 async fn take_turns(released: &Path, version: &str) {

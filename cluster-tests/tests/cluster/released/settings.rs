@@ -5,7 +5,7 @@ use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::Load;
 use imprint_node_base::version::LATEST;
 
-use super::{LAST, binary_in};
+use super::{VERSION_8, binary_in};
 use crate::access::REQUIRED;
 use crate::mirror::{ok, says, wait_says};
 use crate::mixed_versions::{TOPIC, restart_with};
@@ -36,13 +36,13 @@ async fn upgrade(logins: &[(&str, &str)]) -> Cluster {
     };
     for id in 1..=3 {
         configure(&mut cluster, id);
-        cluster.use_binary(id, binary_in(LAST));
+        cluster.use_binary(id, binary_in(VERSION_8));
         cluster.start_node(id);
     }
     cluster.wait_ready().await;
     let topic = cluster.create_topic(TOPIC, &[]).await;
     let load = Load::start(&cluster, TOPIC, 3);
-    for (nodes, program) in [(2, binary()), (2, binary_in(LAST)), (3, binary())] {
+    for (nodes, program) in [(2, binary()), (2, binary_in(VERSION_8)), (3, binary())] {
         for id in 1..=nodes {
             configure(&mut cluster, id);
             restart_with(&mut cluster, &load, id, program.clone()).await;

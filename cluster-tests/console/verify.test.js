@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, before } from "node:test";
-import { browserTests, card, hasCount, press, see } from "./browser.js";
+import { browserTests, card, eventually, hasCount, press, see } from "./browser.js";
 import { Cluster } from "./cluster.js";
 
 const test = await browserTests();
@@ -23,7 +23,9 @@ test("Verify names the partition and the node of a replica that differs", async 
 
   const dir = join(cluster.settings[1].data_dir, "groups");
   const files = readdirSync(dir, { recursive: true, encoding: "utf8" }).map((name) => join(dir, name));
-  const [segment] = files.filter((file) => file.endsWith(".seg") && readFileSync(file).includes("balance 100"));
+  const written = () => files.filter((file) => file.endsWith(".seg") && readFileSync(file).includes("balance 100"));
+  await eventually(async () => assert.equal(written().length, 1));
+  const [segment] = written();
   const bytes = readFileSync(segment);
   bytes.write("balance 900", bytes.indexOf("balance 100"));
   writeFileSync(segment, bytes, { flag: "r+" });

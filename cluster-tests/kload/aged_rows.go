@@ -41,15 +41,24 @@ func (t *turn) writeWithJava(records int) figures {
 	} else {
 		write()
 	}
-	acknowledged := meter().seconds
+	acknowledged, threads := meter().seconds, 0
+	// An idle thread lives on for ten seconds, so this is about the peak.
+	for _, pid := range t.pids {
+		tasks, err := os.ReadDir(fmt.Sprintf("/proc/%d/task", pid))
+		must(err)
+		threads = max(threads, len(tasks))
+	}
 	t.awaitInSync()
 	t.volumes.each(volume.flush)
 	u, sentMB := meter(), megabytes(int64(records)*javaRecordBytes)
+	syncsAfter := readSyncs()
 	maps.Copy(f, figures{
 		"device bytes per byte":  u.mean.writtenMB / sentMB,
 		"device writes/s":        u.mean.writes / u.seconds,
 		"device writes per MB":   u.mean.writes / sentMB,
-		"syncs/s":                float64(readSyncs().Count-syncs.Count) / replicas / u.seconds,
+		"syncs/s":                float64(syncsAfter.Count-syncs.Count) / replicas / u.seconds,
+		"mean sync, ms":          float64(syncsAfter.Nanoseconds-syncs.Nanoseconds) / float64(max(syncsAfter.Count-syncs.Count, 1)) / 1e6,
+		"threads of a server":    float64(threads),
 		"acknowledged, MB/s":     sentMB / acknowledged,
 		"sustained, MB/s":        sentMB / u.seconds,
 		"share of the volume, %": 100 * u.mean.writtenMB / u.seconds / *volumeRate,

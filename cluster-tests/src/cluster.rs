@@ -13,10 +13,14 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
 use imprint_client::{Client, ClientOptions, NewTopic, PollOptions, Position, v1};
 use imprint_corpus::eventually;
+use imprint_raft::disk::{InlineOffload, Io, RealDisk};
+use imprint_raft::seams::SystemClock;
+use imprint_raft::statelog::StateLog;
 use tempfile::TempDir;
 
 use crate::proxy::Links;
@@ -402,6 +406,20 @@ impl Cluster {
         }
         for process in &mut processes {
             process.wait().expect("a killed process ends");
+        }
+    }
+
+    /// Kills these nodes, and leaves their write-ahead logs unable to bring back a batch that a test then damages.
+    pub fn kill_and_replay(&mut self, ids: &[u64]) {
+        ids.iter().for_each(|id| self.pause(*id));
+        for id in ids {
+            self.kill(*id);
+            let io = Io::new(
+                Arc::new(RealDisk),
+                Arc::new(InlineOffload),
+                Arc::new(SystemClock),
+            );
+            StateLog::open(io, &self.node(*id).data_dir.join("state")).expect("its state log");
         }
     }
 

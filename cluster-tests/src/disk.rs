@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 pub struct SegmentFile {
     pub name: String,
     pub path: PathBuf,
-    /// Bytes of whole batches; zeros written ahead are left out.
+    /// Bytes of whole batches; zeros after them are left out.
     pub batches: Vec<u8>,
     /// SHA-256 of the file as it is.
     pub sha256: String,

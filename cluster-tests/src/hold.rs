@@ -49,8 +49,14 @@ async fn served_and_stored(
 ) -> (Audited, Vec<u8>) {
     let audited = served(cluster, topic, ledger).await;
     eprintln!("audit: {audited}");
-    let segments = same_files(cluster, topic).await;
-    let stored = segments.into_iter().flat_map(|s| s.batches).collect();
+    let stored = eventually!("the segments get the last batch", {
+        let segments = same_files(cluster, topic).await;
+        let stored = Vec::from_iter(segments.into_iter().flat_map(|s| s.batches));
+        // Either may begin later, after a trim.
+        let ends_alike = stored.ends_with(&audited.bytes) || audited.bytes.ends_with(&stored);
+        (ends_alike && !stored.is_empty() || audited.bytes.is_empty()).then_some(stored)
+    })
+    .await;
     (audited, stored)
 }
 

@@ -205,6 +205,7 @@ impl ReplicaOwner {
             if !disk.exists(&dir)? {
                 return Ok(());
             }
+            owner.wal().checkpoint_group(group)?;
             remove_files(disk, &dir.join(HISTORY_DIR))?;
             remove_files(disk, &dir)?;
             disk.remove_dir_all(&dir)?;

@@ -8,6 +8,8 @@
 pub enum Bug {
     /// An append is reported as synced right after its write.
     AckBeforeSync,
+    /// A checkpoint empties the write-ahead log before its segments are durable.
+    CheckpointSkipsSegments,
     /// A vote is answered while its sync is still in flight.
     VoteNotSynced,
     /// A poll reads up to the end of the log.

@@ -36,7 +36,7 @@ async fn a_forced_recovery_moves_groups_back_and_names_a_damaged_closed_segment(
     for topic in ["closed", "@groups"] {
         run(&cluster, &format!("verify {topic}"));
     }
-    cluster.kill_all();
+    cluster.kill_and_replay(&[1, 2, 3]);
     (2..=3).for_each(|id| cluster.make_spare(id));
     let dir = cluster.node(1).data_dir.clone();
     flip_bit(&disk::segments(&dir, closed).unwrap()[0].path, 304);

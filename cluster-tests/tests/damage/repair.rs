@@ -114,7 +114,7 @@ async fn bring_back(cluster: &mut Cluster, node: u64) {
 async fn flipped_bits_on_one_replica_are_never_served_and_mended() {
     let (mut cluster, topic, ledger) = filled().await;
     let victim = cluster.follower_of(TOPIC).await;
-    cluster.kill(victim);
+    cluster.kill_and_replay(&[victim]);
     let before = segments(&cluster, victim, &topic);
     let (active, sealed) = before.split_last().expect("segments");
     for (segment, percent) in sealed.iter().zip([30, 60, 99]) {
@@ -145,7 +145,7 @@ async fn flipped_bits_on_one_replica_are_never_served_and_mended() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_three_replicas_damaged_in_different_places_mend_each_other() {
     let (mut cluster, topic, ledger) = filled().await;
-    cluster.kill_all();
+    cluster.kill_and_replay(&NODES);
     for (node, n) in NODES.into_iter().zip(0..) {
         let segment = &segments(&cluster, node, &topic)[n];
         tamper::flip_bit(&segment.path, segment.end() / 2);
@@ -162,7 +162,7 @@ async fn all_three_replicas_damaged_in_different_places_mend_each_other() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_three_that_lack_every_other_batch_of_what_is_written_complete_each_other() {
     let (mut cluster, topic, ledger) = filled().await;
-    cluster.kill_all();
+    cluster.kill_and_replay(&NODES);
     for node in NODES {
         let all = segments(&cluster, node, &topic);
         let last = all.last().expect("it was filled");
@@ -183,7 +183,7 @@ async fn what_was_synced_and_is_gone_comes_back_from_the_peers() {
     let victim = cluster.follower_of(TOPIC).await;
     for loss in ["a cut active segment", "a missing segment", "every segment"] {
         eprintln!("{loss}");
-        cluster.kill(victim);
+        cluster.kill_and_replay(&[victim]);
         let found = segments(&cluster, victim, &topic);
         let active = found.last().expect("segments");
         match loss {
@@ -203,7 +203,7 @@ async fn what_was_synced_and_is_gone_comes_back_from_the_peers() {
 async fn a_segment_that_cannot_be_read_is_neither_absence_nor_a_shorter_log() {
     let (mut cluster, topic, ledger) = filled().await;
     let victim = cluster.follower_of(TOPIC).await;
-    cluster.kill(victim);
+    cluster.kill_and_replay(&[victim]);
     // No permission does not bind root; a directory in the file's place can't be read by anybody.
     let path = segments(&cluster, victim, &topic)[1].path.clone();
     let aside = cluster.dir().join("aside");
@@ -213,7 +213,7 @@ async fn a_segment_that_cannot_be_read_is_neither_absence_nor_a_shorter_log() {
     cluster.wait_ready().await;
     nothing_wrong_is_served(&cluster, &ledger, Some(victim)).await;
     nothing_wrong_is_served(&cluster, &ledger, None).await;
-    cluster.kill(victim);
+    cluster.kill_and_replay(&[victim]);
     if path.is_dir() {
         fs::remove_dir(&path).expect("nothing was put into it");
         fs::rename(&aside, &path).expect("the name is free");
@@ -245,7 +245,7 @@ async fn digest_files_are_made_anew_whatever_happens_to_them() {
             |files| !files.is_empty()
         )
         .await;
-        cluster.kill(victim);
+        cluster.kill_and_replay(&[victim]);
         for file in beside(&cluster, victim, &topic, ".seg.digest") {
             harm.strike(&file);
         }

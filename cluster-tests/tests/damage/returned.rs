@@ -77,7 +77,7 @@ async fn damage_on_a_returned_replica_does_not_pass_for_a_torn_tail() {
         |found| *found > last
     )
     .await;
-    cluster.kill_all();
+    cluster.kill_and_replay(&[damaged, stayed]);
     let data_dir = cluster.node(damaged).data_dir.clone();
     let active = disk::active(&data_dir, topic.partitions[0].partition_id);
     tamper::write_at(&active.path, 4096, &[0; 4096]);

@@ -120,7 +120,7 @@ async fn a_torn_tail_is_cut_to_the_last_whole_batch_and_kept_aside() {
     for tear in TEARS {
         let leader = cluster.leader_of(TOPIC).await;
         let victim = cluster.follower_of(TOPIC).await;
-        cluster.kill(victim);
+        cluster.kill_and_replay(&[victim]);
         let data_dir = cluster.node(victim).data_dir.clone();
         let tail = disk::active(&data_dir, group);
         let ahead = what_is_missing(&cluster, &load, group, leader, &tail).await;

@@ -110,6 +110,7 @@ macro_rules! planted_bugs {
 planted_bugs! {
     /// Runs with every test run, as proof that the invariants are checked.
     an_acknowledgement_before_the_sync_is_caught: "ack-before-sync" by "I11" from seed 2,
+    a_checkpoint_before_its_segments_are_durable_is_caught: "checkpoint-skips-segments" by "I11" from seed 0,
     a_read_above_the_commit_point_is_caught: "serve-above-commit" by "I7" from seed 5,
     a_superseding_aborted_record_is_caught: "aborted-supersedes" by "I17" from seed 2 with "--compaction",
     a_member_dropped_by_a_failover_is_caught: "deposed-coordinator-drops-members" by "I38" from seed 0 with "--consumer-protocol",

@@ -6,7 +6,11 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
+
+use imprint_raft::disk::{InlineOffload, Io, RealDisk};
+use imprint_raft::seams::SystemClock;
+use imprint_raft::statelog::StateLog;
 use tempfile::TempDir;
 
 fn imprint(arguments: &[&str]) -> Command {
@@ -131,6 +135,18 @@ impl Copy {
         Copy(dir)
     }
 
+    /// A copy whose batches are in their segments, and no longer in the write-ahead log.
+    fn replayed() -> Copy {
+        let copy = Copy::new();
+        let io = Io::new(
+            Arc::new(RealDisk),
+            Arc::new(InlineOffload),
+            Arc::new(SystemClock),
+        );
+        StateLog::open(io, &copy.0.path().join("state")).unwrap();
+        copy
+    }
+
     fn path(&self) -> &str {
         self.0.path().to_str().unwrap()
     }
@@ -166,11 +182,6 @@ fn a_segment_is_shown_batch_by_batch_and_message_by_message() {
     let shown = run(&["log", "inspect", &segment]);
     assert_eq!(status(&shown), 0, "{}", stderr(&shown));
     assert!(
-        stdout(&shown).contains("zeros to the end"),
-        "{}",
-        stdout(&shown)
-    );
-    assert!(
         stdout(&shown).contains("300 messages"),
         "{}",
         stdout(&shown)
@@ -204,11 +215,15 @@ fn a_segment_is_shown_batch_by_batch_and_message_by_message() {
 
 #[test]
 fn damage_in_a_segment_is_shown_and_what_is_behind_it_too() {
-    let copy = Copy::new();
+    let copy = Copy::replayed();
     let segment = copy.segment();
     copy.flip(&segment, 1000);
+    let mut bytes = std::fs::read(&segment).unwrap();
+    bytes.extend([0; 4096]);
+    std::fs::write(&segment, bytes).unwrap();
     let shown = run(&["log", "inspect", &segment]);
     assert_eq!(status(&shown), 5);
+    assert!(stdout(&shown).contains("zeros to the end"));
     assert!(stdout(&shown).contains("DAMAGED"));
     assert!(stdout(&shown).contains("..300 "), "{}", stdout(&shown));
     assert!(
@@ -307,7 +322,7 @@ fn a_running_nodes_directory_is_left_alone() {
 
 #[test]
 fn damage_is_named_planned_and_repaired() {
-    let (copy, other) = (Copy::new(), Copy::new());
+    let (copy, other) = (Copy::replayed(), Copy::new());
     let segment = copy.segment();
     copy.flip(&segment, 1000);
     copy.flip("state/b.log", 100);
@@ -358,7 +373,7 @@ fn damage_is_named_planned_and_repaired() {
 
 #[test]
 fn giving_up_says_what_is_lost_and_asks_twice() {
-    let copy = Copy::new();
+    let copy = Copy::replayed();
     let segment = copy.segment();
     copy.flip(&segment, 1000);
     let damaged = copy.files();

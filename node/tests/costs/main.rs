@@ -12,7 +12,7 @@ mod simulated;
 
 use cluster::{NODES, simulate};
 use logs::{Log, Shape, TOPICS};
-use meter::{Kind, Unit};
+use meter::{Kind, Place, Unit};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The owners of files besides the topics: the controller and the internal topics, and the state log with the small files.
@@ -152,7 +152,7 @@ fn long_no_cost_grows_with_the_log() {
 #[test]
 fn a_start_after_a_kill_reads_only_the_end_of_a_long_segment() {
     const WRITTEN_MIB: usize = 46;
-    const MAX_READ_MIB: u64 = 12;
+    const MAX_READ_MIB: u64 = 6;
     let read = simulate(async |mut cluster| {
         let mut log = Log::create(&cluster, TOPICS[0], 1, 128 << 20).await;
         let producer = logs::idempotent_producer(&cluster).await;
@@ -166,7 +166,8 @@ fn a_start_after_a_kill_reads_only_the_end_of_a_long_segment() {
         cluster.start(&NODES).await;
         log[0].produce(&cluster, producer, logs::SMALL).await;
         let costs = cluster.meter.take().into_iter();
-        let read = costs.filter(|(of, _)| of.2 == Unit::BytesRead);
+        // The write-ahead log has a fixed size.
+        let read = costs.filter(|(of, _)| of.0 != Place::Node && of.2 == Unit::BytesRead);
         read.map(|(_, bytes)| bytes).sum::<u64>() / NODES.len() as u64
     });
     println!("each node has read {} KiB of {WRITTEN_MIB} MiB", read >> 10);

@@ -433,9 +433,6 @@ fn only_the_listed_files_extend_the_journal() {
         "journal/truncate_and_trim.rs",
         "journal/unlinked_files.rs",
         "journal/writer/mod.rs",
-        "journal/writer/policy.rs",
-        "journal/writer/preallocate.rs",
-        "journal/writer/wait.rs",
         "journal/writer/wal_writes.rs",
     ];
     assert_extended_only_in("../raft/src", "Journal", &allowed);

@@ -26,7 +26,6 @@ use super::leadership::Crowd;
 use super::store::data_bytes;
 use super::types::{LogId, TypeConfig};
 use super::{Group, Groups};
-use crate::disk::FULL_BATCH_BYTES;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
@@ -37,6 +36,8 @@ const HURRY: Duration = Duration::from_secs(1);
 /// A stream is busy after this many appends in a row, each within [`BUSY_STREAM_MAX_GAP`] of the one before.
 const BUSY_STREAM_MIN_APPENDS: u32 = 16;
 const BUSY_STREAM_MAX_GAP: Duration = Duration::from_millis(100);
+/// A batch of this size counts as full: its producer is after throughput. Kafka's Java client fills them to 16 KiB.
+const FULL_BATCH_BYTES: u64 = 8 << 10;
 /// An append with fewer batch bytes than this counts as small.
 const SMALL_APPEND_BYTES: u64 = 64 << 10;
 /// A follower counts as near once it replies this fast, sync included, and until a reply takes [`HIGH_LATENCY`] or longer.

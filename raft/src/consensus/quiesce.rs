@@ -48,6 +48,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 const CHECKPOINT_FLUSH_INTERVAL: Duration = Duration::from_millis(100);
 /// The logs' checkpoints are taken at every so many of those flushes, and more rarely with many replicas.
 const FLUSHES_PER_LOG_CHECKPOINT: u32 = 2;
+/// The write-ahead log gets a tick at every so many of those flushes.
+const FLUSHES_PER_WAL_TICK: u32 = 10;
 /// The most Raft groups that one sweep quiesces.
 const GROUPS_PER_MESSAGE: usize = 512;
 
@@ -90,7 +92,11 @@ impl Groups {
                 _ = marks.tick() => {
                     self.flush_checkpoints();
                     self.enforce_tail_cache_budget();
+                    self.io.start_segment_threads();
                     flushes = flushes.wrapping_add(1);
+                    if flushes.is_multiple_of(FLUSHES_PER_WAL_TICK) {
+                        self.state_log.wal.tick();
+                    }
                     if flushes.is_multiple_of(FLUSHES_PER_LOG_CHECKPOINT * self.pause_factor()) {
                         self.checkpoint_logs(&mut checkpointing);
                     }

@@ -1,6 +1,6 @@
 //! A node's disk and blocking pool as one replica sees them: every job and every change passes its [`Gate`].
 //!
-//! Reads and syncs change nothing and always pass. The write-ahead log syncs a replica's files after it has closed.
+//! Reads and syncs change nothing and always pass. So do held bytes: the write-ahead log completes a replica's files as it closes.
 
 use std::io;
 use std::path::Path;
@@ -49,9 +49,9 @@ impl Io {
         gating.map_or(&self.offload, |it| &it.offload).as_ref()
     }
 
-    /// Runs a job that keeps `admission` until it ends.
+    /// Runs a job on a segment thread, and keeps `admission` until it ends.
     pub(crate) fn run_admitted(&self, admission: Admission, job: impl FnOnce() + Send + 'static) {
-        self.node_offload().run(holding(admission, job));
+        self.run_on_segment_thread(holding(admission, job));
     }
 }
 
@@ -94,7 +94,7 @@ impl Offload for Gated<dyn Offload> {
 impl Disk for Gated<dyn Disk> {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let file = match mode {
-            OpenMode::Read | OpenMode::Write => self.inner.open(path, mode),
+            OpenMode::Read | OpenMode::Write | OpenMode::Direct => self.inner.open(path, mode),
             OpenMode::CreateNew | OpenMode::Truncate => self.change(|disk| disk.open(path, mode)),
         };
         Ok(Arc::new(Gated::new(&self.gate, file?)))
@@ -180,6 +180,10 @@ impl DiskFile for Gated<dyn DiskFile> {
 
     fn write_all_at(&self, parts: &[&[u8]], pos: u64) -> io::Result<()> {
         self.change(|file| file.write_all_at(parts, pos))
+    }
+
+    fn write_held_at(&self, parts: &[&[u8]], pos: u64) -> io::Result<()> {
+        self.inner.write_held_at(parts, pos)
     }
 
     fn start_writeback(&self) {

@@ -17,7 +17,6 @@ pub(crate) mod gate;
 mod gated;
 mod hanging;
 mod offload;
-mod pacer;
 mod read_ahead;
 mod real;
 #[cfg(target_os = "linux")]
@@ -25,8 +24,10 @@ mod shrink;
 pub mod sim;
 mod space;
 mod tail_budget;
+mod threads;
 mod warm;
 mod watched;
+mod write_behind;
 
 use std::fmt;
 use std::io;
@@ -39,7 +40,6 @@ pub(crate) use hanging::visit_each;
 pub use hanging::{MAX_HANGING_REPLICAS, unless_hanging};
 pub(crate) use offload::offloaded_on;
 pub use offload::{InlineOffload, Offload, RealOffload, offloaded};
-pub(crate) use pacer::{FULL_BATCH_BYTES, SyncPacer, Ticket};
 pub(crate) use read_ahead::{
     ReadAheadBuffer, SCAN_CHUNK_BYTES, ignore_media_error, is_damage, is_media_error, scan_len,
 };
@@ -50,10 +50,14 @@ pub use space::{LEFT_BYTES, Space, SpaceGate, SpaceLevel, is_no_space};
 pub(crate) use tail_budget::TailBudget;
 pub use warm::{DEFAULT_WARM_BYTES, DEFAULT_WARM_FILES, LruEntry, WarmFiles};
 pub use watched::{DiskCounts, DiskWatch, PendingChange, WatchedDisk};
+pub(crate) use write_behind::{WriteBehind, overlay};
 
 use crate::seams::Clock;
 use failure::FailureState;
 use watched::DataDirIdentity;
+
+/// The unit and alignment of a direct write.
+pub(crate) const BLOCK_BYTES: usize = 4096;
 
 /// How [`Disk::open`] opens a file. All modes but `Read` allow writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,6 +66,8 @@ pub enum OpenMode {
     Read,
     /// The file has to exist.
     Write,
+    /// As `Write`, for writes of whole blocks of `BLOCK_BYTES` and their syncs. They bypass the page cache if the file system allows.
+    Direct,
     /// The file must not exist yet.
     CreateNew,
     /// The file is created if missing, and emptied otherwise.
@@ -140,6 +146,10 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     }
     /// Writes `parts` consecutively, starting at `pos`.
     fn write_all_at(&self, parts: &[&[u8]], pos: u64) -> io::Result<()>;
+    /// As [`DiskFile::write_all_at`], for bytes that were accepted earlier. They are written also after their replica has closed.
+    fn write_held_at(&self, parts: &[&[u8]], pos: u64) -> io::Result<()> {
+        self.write_all_at(parts, pos)
+    }
     /// Asks the system to start writing the file's dirty pages, so that the next sync has less to wait for. Promises nothing.
     fn start_writeback(&self) {}
     /// Makes the contents durable, with the metadata that is needed to read them back.
@@ -222,7 +232,7 @@ pub struct Io {
     /// The cache of open segments; one for all logs of a node.
     pub warm: Arc<WarmFiles>,
     pub(crate) tail_cache_budget: Arc<TailBudget>,
-    pub(crate) pacer: Arc<SyncPacer>,
+    threads: Arc<threads::SegmentThreads>,
     /// Disk counters and the operations in flight.
     pub watch: Arc<DiskWatch>,
     /// The free space level, and the writes that wait for disk space.
@@ -254,7 +264,7 @@ impl Io {
             on_fatal: Arc::new(|_| {}),
             warm: Arc::default(),
             tail_cache_budget: Arc::new(TailBudget::new(u64::MAX)),
-            pacer: Arc::default(),
+            threads: Arc::default(),
             watch,
             space: Arc::default(),
             data_dir: home,

@@ -13,6 +13,11 @@ pub trait Offload: Send + Sync + 'static {
     /// Runs `job`, possibly before this returns. Jobs may run concurrently.
     fn run(&self, job: Box<dyn FnOnce() + Send>);
 
+    /// Runs `job` after the tasks that are ready now, so that it finds the work of all of them.
+    fn run_after_ready_tasks(&self, job: Box<dyn FnOnce() + Send>) {
+        self.run(job);
+    }
+
     /// Sleeps inside a job, to throttle background reads. Does nothing where jobs run inline.
     fn pause(&self, _time: Duration) {}
 
@@ -36,6 +41,13 @@ impl RealOffload {
 impl Offload for RealOffload {
     fn run(&self, job: Box<dyn FnOnce() + Send>) {
         drop(self.runtime.spawn_blocking(job));
+    }
+
+    fn run_after_ready_tasks(&self, job: Box<dyn FnOnce() + Send>) {
+        drop(self.runtime.spawn(async {
+            tokio::task::yield_now().await;
+            drop(tokio::task::spawn_blocking(job));
+        }));
     }
 
     fn pause(&self, time: Duration) {
@@ -75,6 +87,10 @@ pub(crate) async fn offloaded_on<T: Send + 'static>(
 impl<T: Offload + ?Sized> Offload for Arc<T> {
     fn run(&self, job: Box<dyn FnOnce() + Send>) {
         (**self).run(job);
+    }
+
+    fn run_after_ready_tasks(&self, job: Box<dyn FnOnce() + Send>) {
+        (**self).run_after_ready_tasks(job);
     }
 
     fn pause(&self, time: Duration) {

@@ -1,6 +1,6 @@
 //! The machine's file system.
 //!
-//! `fadvise`, `fallocate`, `preadv2` and `sync_file_range` are used on Linux only. Elsewhere the defaults of [`DiskFile`] apply: checks may read from the page
+//! `fadvise`, `fallocate`, `preadv2`, `sync_file_range` and `O_DIRECT` are used on Linux only. Elsewhere the defaults of [`DiskFile`] apply: checks may read from the page
 //! cache, the state log preallocates nothing, and the reserve is written as zeros.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -14,7 +14,7 @@ use fs::remove_file;
 
 #[cfg(target_os = "linux")]
 use super::shrink::remove_file;
-use super::{DirLock, Disk, DiskFile, FileId, OpenMode, Space};
+use super::{BLOCK_BYTES, DirLock, Disk, DiskFile, FileId, OpenMode, Space};
 
 /// The most attempts to remove a directory while files are being added to it.
 const REMOVE_ATTEMPTS: usize = 16;
@@ -24,7 +24,7 @@ const REMOVE_ATTEMPTS: usize = 16;
 pub struct RealDisk;
 
 #[derive(Debug)]
-struct RealFile(File);
+struct RealFile(File, OpenMode);
 
 /// The locks are released when the files are closed, including when the process dies.
 #[derive(Debug)]
@@ -97,14 +97,17 @@ impl Disk for RealDisk {
         let mut options = OpenOptions::new();
         options.read(true).write(mode != OpenMode::Read);
         match mode {
-            OpenMode::Read | OpenMode::Write => {}
+            OpenMode::Read | OpenMode::Write | OpenMode::Direct => {}
             OpenMode::CreateNew => drop(options.create_new(true)),
             OpenMode::Truncate => drop(options.create(true).truncate(true)),
         }
         // Opening must not block if a pipe or a socket has taken the file's place.
         options.custom_flags(rustix::fs::OFlags::NONBLOCK.bits().cast_signed());
         let file = with_path(path, options.open(path).and_then(reject_special_file))?;
-        Ok(Arc::new(RealFile(file)))
+        if mode == OpenMode::Direct {
+            set_direct(&file, true);
+        }
+        Ok(Arc::new(RealFile(file, mode)))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -268,6 +271,35 @@ fn write_vectored_all(file: &File, parts: &[&[u8]], pos: u64) -> io::Result<u64>
     Ok(pos)
 }
 
+/// Best effort: a file system that refuses direct writes gets buffered ones.
+fn set_direct(file: &File, is_direct: bool) {
+    cfg_select! {
+        target_os = "linux" => {
+            let mut flags = rustix::fs::OFlags::empty();
+            flags.set(rustix::fs::OFlags::DIRECT, is_direct);
+            let _ = rustix::fs::fcntl_setfl(file, flags);
+        }
+        _ => { let _ = (file, is_direct); }
+    }
+}
+
+/// Writes `parts` from one aligned buffer.
+fn write_blocks(file: &File, parts: &[&[u8]], pos: u64) -> io::Result<()> {
+    let len: usize = parts.iter().map(|part| part.len()).sum();
+    let mut buffer = Vec::<u8>::with_capacity(len + BLOCK_BYTES);
+    let start = buffer.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
+    buffer.resize(start, 0);
+    parts.iter().for_each(|part| buffer.extend_from_slice(part));
+    match file.write_all_at(&buffer[start..], pos) {
+        // The file system has larger blocks.
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+            set_direct(file, false);
+            file.write_all_at(&buffer[start..], pos)
+        }
+        written => written,
+    }
+}
+
 impl DiskFile for RealFile {
     fn read_at(&self, buf: &mut [u8], pos: u64) -> io::Result<usize> {
         let mut got = 0;
@@ -326,6 +358,9 @@ impl DiskFile for RealFile {
     }
 
     fn write_all_at(&self, parts: &[&[u8]], pos: u64) -> io::Result<()> {
+        if self.1 == OpenMode::Direct {
+            return write_blocks(&self.0, parts, pos);
+        }
         let mut pos = pos;
         for some in parts.chunks(MAX_BUFFERS_PER_WRITE) {
             pos = write_vectored_all(&self.0, some, pos)?;
@@ -429,7 +464,7 @@ mod tests {
 
     #[test]
     fn the_portable_fallback_leaves_the_same_file_as_the_linux_calls() {
-        let new = || RealFile(tempfile::tempfile().unwrap());
+        let new = || RealFile(tempfile::tempfile().unwrap(), OpenMode::Write);
         let mut expected = b"kept".to_vec();
         expected.resize(200_001, 0);
         for file in [&new() as &dyn DiskFile, &Portable(new())] {
@@ -442,6 +477,18 @@ mod tests {
             let len = file.read_at(&mut found, 0).unwrap();
             assert!(found[..len] == expected, "{file:?}: {len} bytes");
         }
+    }
+
+    /// The odd write is refused as on a file system with larger blocks.
+    #[test]
+    fn direct_writes_that_the_file_system_refuses_are_buffered() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let direct = RealDisk.open(file.path(), OpenMode::Direct).unwrap();
+        direct.write_all_at(&[&[1; 96], &[2; 4000]], 0).unwrap();
+        direct.write_all_at(&[&[3; 5]], 4096).unwrap();
+        direct.sync_data().unwrap();
+        let expected = [&[1; 96][..], &[2; 4000], &[3; 5]].concat();
+        assert!(std::fs::read(file.path()).unwrap() == expected);
     }
 
     #[test]

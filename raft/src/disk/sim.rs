@@ -20,6 +20,7 @@ mod file;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
@@ -57,6 +58,8 @@ pub enum Call {
     Write,
     /// `set_len` or `allocate`.
     SetLen,
+    /// `keep_room`, where [`SimDisk::honour_reservations`] applies.
+    Reserve,
     /// `sync_data` or `sync_all`.
     Sync,
     /// `rename`; the path is the old one.
@@ -69,7 +72,7 @@ pub enum Call {
 
 impl Call {
     fn is_mutating(self) -> bool {
-        !matches!(self, Self::Open | Self::Stat | Self::Read)
+        !matches!(self, Self::Open | Self::Stat | Self::Read | Self::Reserve)
     }
 }
 
@@ -108,6 +111,7 @@ struct State {
     ignores_syncs: bool,
     open_files: usize,
     space: Option<Space>,
+    reserves_for: Option<fn(&Path) -> bool>,
 }
 
 #[derive(Default)]
@@ -118,6 +122,8 @@ struct Inode {
     unsynced_changes: Vec<ContentChange>,
     /// The length set by `allocate`, which stores no bytes.
     allocated_len: u64,
+    /// The bytes whose writes cannot find the disk full.
+    reserved: Range<u64>,
 }
 
 impl State {
@@ -280,6 +286,12 @@ impl SimDisk {
         self.state.lock().space = Some(space);
     }
 
+    /// Lets `keep_room` work for these files: a write into its bytes ignores a hook that reports a full disk. Others get nothing, as
+    /// on a file system without that call.
+    pub fn honour_reservations(&self, applies: fn(&Path) -> bool) {
+        self.state.lock().reserves_for = Some(applies);
+    }
+
     /// The contents that a power cut now would leave, if every unsynced change were lost.
     pub fn durable_contents(&self, path: &Path) -> io::Result<Vec<u8>> {
         let mut state = self.state.lock();
@@ -333,7 +345,9 @@ impl Disk for SimDisk {
         let there = state.inode_by_path.get(path).copied();
         let node = match (there, mode) {
             (Some(_), OpenMode::CreateNew) => return Err(io::ErrorKind::AlreadyExists.into()),
-            (None, OpenMode::Read | OpenMode::Write) => return Err(not_found(path)),
+            (None, OpenMode::Read | OpenMode::Write | OpenMode::Direct) => {
+                return Err(not_found(path));
+            }
             (Some(node), OpenMode::Truncate) => {
                 let file = state.inode_mut(node)?;
                 file.contents.clear();

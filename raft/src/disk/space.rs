@@ -140,7 +140,7 @@ impl SpaceGate {
         self.bytes_until_wake.store(bytes, Ordering::Relaxed);
     }
 
-    fn count_written(&self, bytes: u64) {
+    pub(crate) fn count_written(&self, bytes: u64) {
         let count = |left: u64| (left > 0).then(|| left.saturating_sub(bytes));
         let before = self
             .bytes_until_wake

@@ -300,7 +300,9 @@ impl Disk for WatchedDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let open = || self.inner.open(path, mode);
         let inner = match mode {
-            OpenMode::Read | OpenMode::Write => self.watch.track_lookup(path, open)?,
+            OpenMode::Read | OpenMode::Write | OpenMode::Direct => {
+                self.watch.track_lookup(path, open)?
+            }
             OpenMode::CreateNew | OpenMode::Truncate => {
                 self.track_mutation(path, "create", open)?
             }

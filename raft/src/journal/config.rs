@@ -22,8 +22,6 @@ pub struct JournalConfig {
     pub max_unsynced_bytes: u64,
     /// Bytes written between two syncs at most, unless one batch is larger. Default 8 MiB.
     pub sync_group_bytes: u64,
-    /// The most bytes of zeros that are preallocated at a time in the active segment; 0 turns preallocation off. Default 4 MiB.
-    pub zero_step_bytes: u64,
 }
 
 impl JournalConfig {
@@ -44,7 +42,6 @@ impl Default for JournalConfig {
             tail_cache_bytes: 4 << 20,
             max_unsynced_bytes: 8 << 20,
             sync_group_bytes: 8 << 20,
-            zero_step_bytes: 4 << 20,
         }
     }
 }

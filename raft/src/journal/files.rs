@@ -24,8 +24,8 @@ impl Journal {
                 if sealed {
                     self.forget_if_replaced(segment, file.as_ref());
                 }
-                segment.with(|body| body.file = Some(Arc::clone(&file)));
-                file
+                // The writer may have opened it meanwhile.
+                segment.with(|body| Arc::clone(body.file.get_or_insert(file)))
             }
         };
         if sealed {
@@ -53,12 +53,12 @@ impl Journal {
     /// Frees the open files, indexes and cached entries of a closed log. An idle stream may hold the journal for any time, and a
     /// deleted file keeps its disk space while it is open. Blocks.
     pub(super) fn release_files_and_caches(&self) {
-        // The write-ahead log syncs through the writer's handles. It reports a failure itself.
+        // The write-ahead log writes and syncs through the writer's handles. It reports a failure itself.
         let _ = self.owner.wal().checkpoint_group(self.group);
         self.evict_tail(0);
         let segments = self.inner.lock().metadata.segments.clone();
         for segment in segments {
-            drop(segment.with(|body| body.file.take()));
+            drop(segment.with(|body| (body.file.take(), body.active_file.take())));
             segment.cool_down();
         }
     }

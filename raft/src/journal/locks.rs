@@ -8,7 +8,6 @@
 //! | [`INDEX_SCAN`] | one segment's scan into its index | yes |
 //! | [`SIDECARS`] | one segment's sidecar files. A repair takes those of several segments, in offset order. | yes |
 //! | [`DAMAGE_FILE`] | the `.damaged` files | yes |
-//! | [`PREALLOCATION`] | the space after one segment's batches | yes |
 //! | [`STATE`] | the log in memory | no, nor during a callback |
 //! | [`LEAF`] | one segment's state, the damage marks, the unverified segments, the running hash, the ends of reads | no |
 //!
@@ -23,9 +22,8 @@ pub(crate) const PRODUCER_FILE: usize = 0;
 pub(crate) const INDEX_SCAN: usize = 1;
 pub(crate) const SIDECARS: usize = 2;
 pub(crate) const DAMAGE_FILE: usize = 3;
-pub(crate) const PREALLOCATION: usize = 4;
-pub(crate) const STATE: usize = 5;
-pub(crate) const LEAF: usize = 6;
+pub(crate) const STATE: usize = 4;
+pub(crate) const LEAF: usize = 5;
 
 thread_local! {
     /// How many locks of each rank this thread holds. Only debug builds count.
@@ -54,13 +52,6 @@ impl<const RANK: usize, T> Ordered<RANK, T> {
             HELD.with_borrow_mut(|held| held[RANK] += 1);
         }
         Guard(self.0.lock())
-    }
-}
-
-impl<const RANK: usize, T> Guard<'_, RANK, T> {
-    /// Lets a waiting thread have the lock before this one can take it again.
-    pub fn unlock_fair(mut self) {
-        MutexGuard::bump(&mut self.0);
     }
 }
 
@@ -102,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "rank 2 is taken while one of rank Some(5) is held")]
+    #[should_panic(expected = "rank 2 is taken while one of rank Some(4) is held")]
     fn a_segments_sidecars_cannot_be_locked_inside_the_state() {
         let state = Ordered::<STATE, ()>::default();
         let _state = state.lock();

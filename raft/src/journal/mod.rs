@@ -1,9 +1,9 @@
 //! The journal: one Raft group's log. Batches are stored in segments, control entries in the node's state log.
 //!
 //! One task appends. It assigns indexes, offsets and timestamps under a short lock, and the entries are readable from memory at
-//! once. One job at a time per journal, run through [`crate::disk::Offload`], writes what is queued, syncs once and calls back.
-//! Appends that arrive meanwhile share the next sync (group commit). Small appends of several journals share one too; see
-//! `statelog::wal`.
+//! once. One job at a time per journal makes what is queued durable with one sync, and calls back. Appends that arrive meanwhile
+//! share the next sync (group commit). That is mostly a sync of the node's write-ahead log, which all journals share, and the
+//! segment is written later; see `writer`.
 //!
 //! Writes reach the disk in this order, each step synced before the next:
 //! 1. the data before a control entry, the control entry, the data after it;
@@ -161,7 +161,7 @@ pub struct SegmentInfo {
     pub base_offset: u64,
     /// The offset after the last message.
     pub end_offset: u64,
-    /// Total size of the batches, without preallocated zeros.
+    /// Total size of the batches, without any zeros after them.
     pub bytes: u64,
     /// Whether the segment is closed to writes.
     pub sealed: bool,

@@ -71,7 +71,7 @@ impl LogMetadata {
 
 impl Journal {
     /// The segments below this offset are closed for good: a committed batch or roll entry follows each. One that only a roll
-    /// entry follows is not sealed yet, so its file may end with preallocated zeros.
+    /// entry follows is not sealed yet, so its file may end with zeros.
     pub fn closed_end(&self) -> u64 {
         let shape = &self.inner.lock().metadata;
         let committed = shape.pointers.committed();

@@ -1,7 +1,7 @@
 //! A segment file and its metadata in memory.
 //!
 //! A segment holds batches back to back. Its name gives the offset, index and term of the first batch. Only the last segment of
-//! a log is written; it may end in preallocated zeros, which sealing removes. A sealed segment's file is opened
+//! a log is written; it may end in zeros that an earlier release wrote, which sealing removes. A sealed segment's file is opened
 //! when it is read, and may be closed again. [`super::index`] finds its batches.
 //!
 //! # What does a cold segment cost?
@@ -17,9 +17,9 @@ use std::sync::atomic::AtomicU64;
 use imprint_proto::batch::{HEADER_LEN, StampedBatch};
 
 use super::index::{IndexRecord, IndexSlot, Indexer};
-use super::locks::{INDEX_SCAN, LEAF, Ordered, PREALLOCATION, SIDECARS};
+use super::locks::{INDEX_SCAN, LEAF, Ordered, SIDECARS};
 use super::scan::valid_prefix::hash_of_header;
-use crate::disk::{Disk, DiskFile, LruEntry};
+use crate::disk::{Disk, DiskFile, Io, LruEntry, OpenMode, WriteBehind};
 
 /// The size at which a block of an index ends. A lookup scans at most this far, plus one batch.
 pub const INDEX_STEP: u64 = 64 << 10;
@@ -84,8 +84,6 @@ pub struct Segment {
     pub name: SegmentName,
     pub(super) path: Arc<Path>,
     state: Ordered<LEAF, SegmentState>,
-    /// Keeps the preallocation job from writing zeros over appended batches.
-    pub(super) preallocation: Ordered<PREALLOCATION, Preallocation>,
     lru_position: AtomicU64,
     /// Held while the segment's sidecar files are written or removed. The value counts changes to the segment file other than
     /// appends.
@@ -107,6 +105,8 @@ pub struct SegmentState {
     pub last_batch: Option<LastBatch>,
     /// Open while the segment is active or in the LRU of open files.
     pub file: Option<Arc<dyn DiskFile>>,
+    /// The same handle while the segment is active, as the writer needs it.
+    pub active_file: Option<Arc<WriteBehind>>,
     /// Whether the segment is closed to writes.
     pub sealed: bool,
 }
@@ -148,26 +148,6 @@ impl LastBatch {
     }
 }
 
-/// Divides the active segment's file between the writer and the job that preallocates zeros.
-#[derive(Debug, Default)]
-pub(super) struct Preallocation {
-    /// End of the bytes that the writer has claimed. Zeros are written only after it.
-    pub claimed_end: u64,
-    /// End of the synced zeros.
-    pub zeroed_end: u64,
-    /// A preallocation job is queued or running.
-    pub job_running: bool,
-    /// Preallocation has stopped: the segment was sealed, deleted or replaced, or writing zeros failed.
-    pub stopped: bool,
-}
-
-impl Preallocation {
-    /// Ends the current preallocation job and prevents further ones.
-    pub fn stop(&mut self) {
-        (self.job_running, self.stopped) = (false, true);
-    }
-}
-
 impl Segment {
     /// A segment with no metadata loaded. Does no I/O.
     pub fn new(dir: &Arc<Path>, name: SegmentName) -> Self {
@@ -175,7 +155,6 @@ impl Segment {
             path: dir.join(name.file_name()).into(),
             name,
             state: Ordered::new(SegmentState::default()),
-            preallocation: Ordered::new(Preallocation::default()),
             lru_position: AtomicU64::new(0),
             sidecar_lock: Ordered::default(),
             index_scan: Ordered::default(),
@@ -184,6 +163,21 @@ impl Segment {
 
     pub fn path(&self) -> PathBuf {
         self.path.to_path_buf()
+    }
+
+    /// Makes this the active segment, written through `file`. An earlier handle must hold no bytes that `file` lacks.
+    pub(super) fn activate(&self, io: &Io, file: Arc<dyn DiskFile>) -> Arc<WriteBehind> {
+        let file = WriteBehind::new(io, file);
+        let handles = (Some(Arc::clone(&file) as _), Some(Arc::clone(&file)), false);
+        self.with(|body| (body.file, body.active_file, body.sealed) = handles);
+        file
+    }
+
+    /// Opens the file by its path, once that has every synced batch. Blocks.
+    pub(super) fn open_by_path(&self, disk: &dyn Disk) -> std::io::Result<Arc<dyn DiskFile>> {
+        let active = self.with(|body| body.active_file.clone());
+        active.map_or(Ok(()), |file| file.flush())?;
+        disk.open(&self.path, OpenMode::Read)
     }
 
     /// Runs `act` under the segment's lock. `act` must be short and take no other lock.

@@ -89,7 +89,7 @@ impl TailCache {
         self.entries.front().map(|kept| kept.entry.pos().index)
     }
 
-    /// The log end offset before the oldest cached entry. All data below it is on disk.
+    /// The log end offset before the oldest cached entry. All data below it can be read from its segment.
     pub fn first_offset(&self) -> Option<u64> {
         self.entries.front().map(|kept| kept.offset)
     }

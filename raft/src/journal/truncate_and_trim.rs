@@ -205,7 +205,6 @@ impl Journal {
     ) -> io::Result<()> {
         self.owner.wal().checkpoint_group(self.group)?;
         for segment in gone.iter().rev() {
-            segment.preallocation.lock().stopped = true;
             self.remove_sidecars(segment)?;
             // A segment whose first batch is still queued may have no file yet.
             remove_if_there(self.io.disk.as_ref(), &segment.path())?;
@@ -214,15 +213,8 @@ impl Journal {
         let Some(segment) = kept else { return Ok(()) };
         self.invalidate_sidecars(segment)?;
         let file = self.io.disk.open(&segment.path(), OpenMode::Write)?;
-        segment.with(|body| {
-            body.sealed = false;
-            body.file = Some(Arc::clone(&file));
-        });
-        // The lock waits for a preallocation write in flight, so that its zeros are truncated too.
-        let mut extent = segment.preallocation.lock();
+        segment.activate(&self.io, Arc::clone(&file));
         file.set_len(len)?;
-        (extent.claimed_end, extent.zeroed_end, extent.stopped) = (len, len, false);
-        drop(extent);
         file.sync_all()?;
         self.indexer().truncate(segment)
     }

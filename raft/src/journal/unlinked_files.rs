@@ -106,8 +106,6 @@ impl Journal {
 
     fn restore_unlinked_segment(&self, segment: &Segment, file: &dyn DiskFile) -> io::Result<()> {
         let (disk, path) = (self.io.disk.as_ref(), segment.path());
-        // Stop preallocating: the zeros would go to the file that is being replaced.
-        segment.preallocation.lock().stopped = true;
         disk.create_dir_all(&self.dir)?;
         let aside = Sidecar::RepairOutput.path(&path);
         if let Err(error) = copy_file(file, disk.open(&aside, OpenMode::Truncate)?.as_ref()) {
@@ -122,7 +120,7 @@ impl Journal {
         disk.rename(&aside, &path)?;
         disk.sync_dir(&self.dir)?;
         let named = disk.open(&path, OpenMode::Write)?;
-        segment.with(|body| body.file = Some(named));
+        segment.activate(&self.io, named);
         tracing::error!(
             group = self.group, path = %path.display(), bytes = file.len()?,
             "the active segment was removed, moved or replaced, and has been rewritten from the open file; leave the files of a \

@@ -89,7 +89,7 @@ impl ExpandedFile {
     }
 }
 
-fn read_only() -> io::Result<()> {
+pub(super) fn read_only() -> io::Result<()> {
     Err(io::ErrorKind::ReadOnlyFilesystem.into())
 }
 

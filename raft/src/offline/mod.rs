@@ -8,6 +8,7 @@
 //! * Damage is a value. An error means that the tool itself can't continue.
 
 pub mod check;
+mod completed;
 mod expanded;
 pub mod fields;
 pub mod kind;
@@ -23,6 +24,7 @@ pub use replica::{replay, replay_committed};
 
 /// Reads one segment file with the journal's scanner.
 pub mod segment {
+    pub use super::completed::open_completed;
     pub use super::expanded::expanded;
     pub use crate::journal::scan::reader::{Damage, Piece, SegmentReader, Start};
 }

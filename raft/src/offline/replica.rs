@@ -4,13 +4,13 @@ use std::io;
 use std::path::Path;
 
 use super::check::kept_state;
-use super::segment::{Piece, SegmentReader};
+use super::segment::{Piece, SegmentReader, open_completed};
 use crate::consensus::Machine;
 use crate::consensus::snapshot::{
     DecodedSnapshot, NEWEST_FILE_NAME, PREVIOUS_FILE_NAME, SnapshotOwner,
 };
 use crate::consensus::types::decode_membership;
-use crate::disk::{ClusterMark, Disk, OpenMode, read_file};
+use crate::disk::{ClusterMark, Disk, read_file};
 use crate::journal::LogPos;
 use crate::journal::position_resolver::PositionResolver;
 use crate::journal::{SegmentName, group_dir};
@@ -92,7 +92,7 @@ fn replay_while(
         next = snapshot.next_offset;
     }
     for name in SegmentName::list(disk, &dir)? {
-        let file = disk.open(&dir.join(name.file_name()), OpenMode::Read)?;
+        let file = open_completed(disk, &dir.join(name.file_name()))?;
         let mut reader = SegmentReader::new(&*file, Some(name), Some(group))?;
         while let Some(piece) = reader.next_piece()? {
             if let Piece::Batch { batch, .. } = piece

@@ -16,7 +16,6 @@ const PAYLOAD_BYTES: usize = 15 << 10;
 
 fn config() -> JournalConfig {
     JournalConfig {
-        zero_step_bytes: 0,
         ..JournalConfig::default()
     }
 }

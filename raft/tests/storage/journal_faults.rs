@@ -30,7 +30,6 @@ fn is_synced(outcome: &Outcome) -> bool {
 /// No zeros ahead: each sync of the segment is then one of a group.
 fn no_zeros() -> JournalConfig {
     JournalConfig {
-        zero_step_bytes: 0,
         ..JournalConfig::default()
     }
 }
@@ -295,34 +294,22 @@ fn an_append_waits_for_room() {
 }
 
 #[test]
-fn zeros_lie_ahead_of_small_appends_and_are_cut_when_the_segment_is_sealed() {
+fn zeros_that_an_earlier_release_left_are_overwritten_and_then_cut() {
     let disk = SimDisk::new();
-    let cfg = JournalConfig {
-        segment_bytes: 20_000,
-        zero_step_bytes: 4_096,
-        ..JournalConfig::default()
-    };
-    let journal = open_sim(&disk, cfg).journal;
-    append_ok(&journal, vec![blank(1, 0), admit(1, 1, 1)]);
-    let first = journal.segments()[0].path.clone();
-    for index in 2..30 {
-        let len = disk.contents(&first).unwrap().len();
-        let end = journal.total_bytes();
-        assert!(
-            len as u64 >= end + 2_048,
-            "{len} bytes in the file, {end} of batches"
-        );
-        append_ok(&journal, vec![admit(1, index, 1)]);
-        assert!(disk.contents(&first).unwrap().len() >= len);
-    }
-    append_ok(&journal, (30..80).map(|index| admit(1, index, 1)).collect());
+    let storage = open_sim(&disk, small());
+    append_ok(&storage.journal, vec![blank(1, 0), admit(1, 1, 1)]);
+    let first = storage.journal.segments()[0].path.clone();
+    disk.rewrite(&first, |bytes| bytes.resize(4096, 0)).unwrap();
+    disk.kill_process();
+    let journal = open_sim(&disk, small()).journal;
+    append_ok(&journal, (2..9).map(|index| admit(1, index, 1)).collect());
     let sealed = journal.segments()[0].clone();
-    assert!(sealed.sealed);
+    assert!(sealed.sealed && sealed.end_offset > 2);
     assert_eq!(disk.contents(&first).unwrap().len() as u64, sealed.bytes);
 }
 
 #[test]
-fn an_append_costs_one_sync_once_the_zeros_reach_the_end_of_the_segment() {
+fn without_a_write_ahead_log_an_append_costs_one_sync_of_its_segment() {
     let disk = SimDisk::new();
     let cfg = JournalConfig {
         segment_bytes: 20_000,

@@ -22,7 +22,6 @@ fn config(segment_bytes: u64) -> JournalConfig {
     JournalConfig {
         segment_bytes,
         tail_cache_bytes: 0,
-        zero_step_bytes: 0,
         ..JournalConfig::default()
     }
 }

@@ -337,8 +337,8 @@ fn k_a_clean_stop_is_trusted_only_as_far_as_it_is_true() {
         now(storage.journal.close()).unwrap();
         let before = read_all(&storage.journal);
         if damaged {
-            let end = usize::try_from(storage.journal.total_bytes()).unwrap();
-            disk.rewrite(&path, |bytes| bytes[end + 100] = 1).unwrap();
+            let after = [&[0; 100][..], &[1], &[0; 100]].concat();
+            disk.rewrite(&path, |bytes| bytes.extend(&after)).unwrap();
         }
         let storage = reopen(&disk, storage).unwrap();
         assert_eq!(read_all(&storage.journal), before);

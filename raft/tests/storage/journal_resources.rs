@@ -15,7 +15,6 @@ fn one_batch_each() -> JournalConfig {
     JournalConfig {
         segment_bytes: 1,
         tail_cache_bytes: 1_000,
-        zero_step_bytes: 0,
         ..JournalConfig::default()
     }
 }
@@ -181,7 +180,6 @@ fn a_start_after_a_kill_reads_active_segments_and_nothing_else() {
 #[test]
 fn a_start_after_a_kill_reads_each_batch_once_however_large() {
     let cfg = JournalConfig {
-        zero_step_bytes: 0,
         ..JournalConfig::default()
     };
     let disk = SimDisk::new();

@@ -222,27 +222,6 @@ fn a_rewriting_of_the_state_log_without_room_changes_nothing() {
 }
 
 #[test]
-fn a_failed_sync_of_zeros_ahead_is_final_too() {
-    let disk = SimDisk::new();
-    let (storage, fatal) = attended(&disk, JournalConfig::default());
-    let syncs = Arc::new(AtomicU64::new(0));
-    let path = storage.journal.segments()[0].path.clone();
-    disk.set_fault(Some(Box::new(move |call, at| {
-        let second = call == Call::Sync && at == path && syncs.fetch_add(1, Ordering::Relaxed) == 1;
-        second.then(|| io::Error::other("the medium"))
-    })));
-    let mut index = 2;
-    while fatal.load(Ordering::Relaxed) == 0 && index < 100_000 {
-        if append(&storage.journal, vec![admit(1, index, index)]).is_err() {
-            break;
-        }
-        index += 1;
-    }
-    assert_eq!(fatal.load(Ordering::Relaxed), 1);
-    assert!(append(&storage.journal, vec![admit(1, index, 1)]).is_err());
-}
-
-#[test]
 fn a_write_that_a_stop_refuses_is_no_failure_of_the_disk() {
     let io = sim_io(&SimDisk::new());
     let refuse = || Err(std::io::Error::other("the replica has stopped"));

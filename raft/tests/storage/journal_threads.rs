@@ -1,4 +1,4 @@
-//! The journal with real threads and files: an appender, readers and zeros ahead, all at once.
+//! The journal with real threads and files: an appender and readers, all at once.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -52,7 +52,6 @@ async fn readers_see_nothing_torn_while_the_log_grows_and_everything_is_there_af
         segment_bytes: 60_000,
         tail_cache_bytes: 5_000,
         max_unsynced_bytes: 20_000,
-        zero_step_bytes: 16_384,
         ..JournalConfig::default()
     };
     let storage = open_real(io.clone(), dir.path().to_owned(), cfg).await;
@@ -121,7 +120,6 @@ async fn cuts_between_appends_leave_what_was_kept() {
     let io = io_on(Arc::new(RealDisk), offload).with_warm_files(WarmFiles::new(2, 1 << 20));
     let cfg = JournalConfig {
         segment_bytes: 10_000,
-        zero_step_bytes: 4_096,
         ..small()
     };
     let storage = open_real(io.clone(), dir.path().to_owned(), cfg).await;

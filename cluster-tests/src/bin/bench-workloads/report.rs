@@ -23,7 +23,7 @@ impl Subject {
         match self {
             Subject::Imprint => "Imprint",
             // The release that `scripts/released-binary.sh` builds by default.
-            Subject::Released => "0.1.8",
+            Subject::Released => "0.1.9",
             Subject::Kafka => "Kafka, default",
         }
     }

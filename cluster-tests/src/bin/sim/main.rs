@@ -55,8 +55,9 @@ struct Cli {
     variant: Variant,
 }
 
-const BUGS: [(&str, Bug); 84] = [
+const BUGS: [(&str, Bug); 85] = [
     ("ack-before-sync", Bug::AckBeforeSync),
+    ("checkpoint-skips-segments", Bug::CheckpointSkipsSegments),
     ("vote-not-synced", Bug::VoteNotSynced),
     ("serve-above-commit", Bug::ServeAboveCommit),
     ("snapshot-without-producers", Bug::SnapshotWithoutProducers),

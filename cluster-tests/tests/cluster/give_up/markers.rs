@@ -6,8 +6,8 @@ use imprint_cluster_tests::fixture::transactions::store;
 use imprint_corpus::eventually;
 
 use super::{
-    create, give_up, kill_after_checkpoint, lone_node, markers, numbers, produce, producer, read,
-    stored, wait_healthy, wait_read,
+    create, give_up, lone_node, markers, numbers, produce, producer, read, stored, wait_healthy,
+    wait_read,
 };
 use crate::mirror::ok;
 
@@ -28,7 +28,7 @@ async fn the_next_commit_does_not_show_an_aborted_record_whose_marker_is_lost() 
         |open| !open.contains("aborter")
     )
     .await;
-    kill_after_checkpoint(&mut cluster).await;
+    cluster.kill_and_replay(&[1]);
     markers(&cluster, group)[0].damage();
     give_up(&cluster, 1, group);
 
@@ -47,7 +47,7 @@ async fn a_lost_commit_marker_holds_back_nothing_after_a_kill() {
     produce(&cluster, "t --transactional-id once", &committed);
     wait_read(&cluster, "t", &committed).await;
     produce(&cluster, "t --batch 20", &later);
-    kill_after_checkpoint(&mut cluster).await;
+    cluster.kill_and_replay(&[1]);
     markers(&cluster, group)[0].damage();
     let plan = give_up(&cluster, 1, group);
 

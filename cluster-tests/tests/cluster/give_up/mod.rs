@@ -60,12 +60,10 @@ pub fn markers(cluster: &Cluster, group: u64) -> Vec<Stored> {
     all
 }
 
-/// Its write-ahead log soon forgets a batch.
 pub async fn lone_node(program: PathBuf) -> Cluster {
     let mut cluster = Cluster::prepare_growing(1, 0).await;
     cluster.enable_kafka();
     cluster.use_binary(1, program);
-    cluster.set(&[("IMPRINT_STORAGE_WAL_BYTES", "64KiB")]);
     cluster.start_all().await;
     cluster
 }
@@ -102,24 +100,6 @@ pub fn produce(cluster: &Cluster, target: &str, lines: &str) {
 
 fn numbers(range: impl Iterator<Item = u64>) -> String {
     String::from_iter(range.map(|number| format!("{number}\n")))
-}
-
-/// Kills the only node, once its write-ahead log can bring back none of the batches so far.
-pub async fn kill_after_checkpoint(cluster: &mut Cluster) {
-    create(cluster, "filler", "--if-not-exists").await;
-    let mut state = 1_u64;
-    let noise = |_| {
-        state = state
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1);
-        state
-    };
-    produce(
-        cluster,
-        "filler --batch 20",
-        &numbers((0..10_000).map(noise)),
-    );
-    cluster.kill(1);
 }
 
 /// Does what the manual says, with this program. Returns the dry run.

@@ -14,8 +14,7 @@ use serde_json::Value;
 use super::support::{Process, kcat, run, tool};
 use super::tools::CONSUMER;
 use crate::give_up::{
-    Stored, create, give_up, kill_after_checkpoint, lone_node, markers, produce, producer, read,
-    stored, wait_read,
+    Stored, create, give_up, lone_node, markers, produce, producer, read, stored, wait_read,
 };
 
 const IDS: [&str; 3] = ["a", "b", "c"];
@@ -120,7 +119,7 @@ async fn random_histories_lose_only_what_the_dry_run_named() {
             ));
         }
         match is_killed {
-            true => kill_after_checkpoint(&mut cluster).await,
+            true => cluster.kill_and_replay(&[1]),
             false => _ = cluster.stop(1),
         }
         let done = expected.len();

@@ -1,7 +1,10 @@
 //! The threads, the allocator and the inherited signals of an `imprint` process.
 
-use std::{io, num::NonZero};
+use std::{io, num::NonZero, time::Duration};
 use tokio::runtime::{Builder, Runtime};
+
+/// Idle disk threads take jobs in turn, so even a light load keeps all that a burst has started unless this is short.
+const IDLE_THREAD_LIFE: Duration = Duration::from_secs(1);
 
 /// Half of the cores: disk threads and the kernel need the rest, and waking a spare worker costs more than a small append.
 pub fn default_workers() -> usize {
@@ -13,18 +16,22 @@ pub fn default_workers() -> usize {
 /// A node's runtime, with [`default_workers`] if `workers` is 0.
 pub fn for_node(workers: u64) -> io::Result<Runtime> {
     imprint_raft::timers::start_ticks();
+    let mut builder;
     match NonZero::new(workers as usize).map_or_else(default_workers, NonZero::get) {
         // It runs tasks first in, first out, so more of them share each socket write. Tasks that a finished sync wakes come
         // from the global queue, and should not wait for a whole round of the others.
-        1 => Builder::new_current_thread()
-            .global_queue_interval(2)
-            .enable_all()
-            .build(),
-        workers => Builder::new_multi_thread()
-            .worker_threads(workers)
-            .enable_all()
-            .build(),
+        1 => {
+            builder = Builder::new_current_thread();
+            builder.global_queue_interval(2)
+        }
+        workers => {
+            builder = Builder::new_multi_thread();
+            builder.worker_threads(workers)
+        }
     }
+    .thread_keep_alive(IDLE_THREAD_LIFE)
+    .enable_all()
+    .build()
 }
 
 /// Has glibc reuse the buffers of large batches. By default it returns them to the kernel, which faults in and clears every page

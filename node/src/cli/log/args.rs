@@ -38,7 +38,7 @@ The file may be a segment (.seg), a state log (a.log, b.log), identity, formatio
 a manifest, .seg or .idx in history/, or a file in quarantine/. The type follows from the name; segments and state logs are also recognized by their first bytes.
 
 A segment is shown batch by batch, with every checksum verified. After damage, the listing resumes at the next valid batch that fits \
-the sequence. The active segment may end in a torn write after a crash, or in preallocated zeros. `imprint log check` uses the state \
+the sequence. The active segment may end in a torn write after a crash, or in zeros, and is shown with the batches that only the write-ahead log has yet. `imprint log check` uses the state \
 log to tell these from damage.
 
 For segments and state logs, `-o json` writes one object per line, each with a `type` field.

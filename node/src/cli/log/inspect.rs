@@ -13,7 +13,7 @@ use imprint_proto::envelope::{self, EnvelopeError};
 use imprint_raft::disk::{Disk, DiskFile, OpenMode, RealDisk};
 use imprint_raft::offline::fields::hex;
 use imprint_raft::offline::kind::FRONT_LEN;
-use imprint_raft::offline::segment::expanded;
+use imprint_raft::offline::segment::{expanded, open_completed};
 use imprint_raft::offline::{Field, Fields, FileKind, recognise, small};
 use serde_json::{Value, json};
 use std::io;
@@ -49,7 +49,14 @@ fn one(global: &GlobalArgs, args: &InspectArgs, path: &Path) -> Result<(), CliEr
         let bytes = small::read_small(&RealDisk, path).map_err(wrap)?;
         return show_fields(global, path, name, decode(bytes));
     }
+    let full = std::fs::canonicalize(path).map_err(wrap)?;
     let file = RealDisk.open(path, OpenMode::Read).map_err(wrap)?;
+    let file = open_completed(&RealDisk, &full).unwrap_or_else(|error| {
+        output::say(&format!(
+            "warning: the write-ahead log may have further batches, but can't be read: {error}"
+        ));
+        file
+    });
     let kind = kind_of(path, file.as_ref()).map_err(wrap)?;
     let Some(kind) = kind else {
         return Err(CliError::Usage(format!(

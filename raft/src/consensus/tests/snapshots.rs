@@ -114,7 +114,6 @@ fn open(disk: &SimDisk, make: MakeMachine) -> Result<Replica, ResumeError> {
     let cfg = JournalConfig {
         segment_bytes: 2_000,
         tail_cache_bytes: 1_500,
-        zero_step_bytes: 0,
         ..JournalConfig::default()
     };
     let journal = Journal::open(io, dir, Arc::clone(&state), GROUP, cfg).map_err(|e| failed(&e))?;

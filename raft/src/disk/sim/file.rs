@@ -1,10 +1,11 @@
 //! An open file of the simulated disk.
 
 use std::io;
+use std::ops::Range;
 
 use super::changes::{ContentChange, apply_change};
 use super::{Call, Inode, SimDisk};
-use crate::disk::{DiskFile, FileId};
+use crate::disk::{DiskFile, FileId, is_no_space};
 
 #[derive(Debug)]
 pub(super) struct SimFile {
@@ -17,6 +18,12 @@ impl Drop for SimFile {
     fn drop(&mut self) {
         let mut state = self.disk.state.lock();
         state.open_files = state.open_files.saturating_sub(1);
+    }
+}
+
+impl Inode {
+    fn has_reserved(&self, bytes: &Range<u64>) -> bool {
+        self.reserved.start <= bytes.start && bytes.end <= self.reserved.end
     }
 }
 
@@ -61,14 +68,43 @@ impl DiskFile for SimFile {
     }
 
     fn write_all_at(&self, parts: &[&[u8]], pos: u64) -> io::Result<()> {
+        let bytes = parts.concat();
+        let range = pos..pos + bytes.len() as u64;
         let pos = usize::try_from(pos).map_err(io::Error::other)?;
-        let change = ContentChange::Write {
-            pos,
-            bytes: parts.concat(),
-        };
-        self.with_inode(Call::Write, |node| {
+        let mut change = Some(ContentChange::Write { pos, bytes });
+        let mut write = |node: &mut Inode| {
+            let change = change.take().expect("it is written once");
             apply_change(&mut node.contents, &change);
             node.unsynced_changes.push(change);
+        };
+        self.with_inode(Call::Write, &mut write).or_else(|error| {
+            let mut state = self.disk.state.lock();
+            match state.inode_mut(self.inode) {
+                Ok(node) if is_no_space(&error) && node.has_reserved(&range) => write(node),
+                _ => return Err(error),
+            }
+            Ok(())
+        })
+    }
+
+    fn keep_room(&self, pos: u64, bytes: u64) -> io::Result<()> {
+        let is_honoured = {
+            let mut state = self.disk.state.lock();
+            let applies = state.reserves_for;
+            let node = state.inode_mut(self.inode);
+            applies.is_some_and(|applies| node.is_ok_and(|node| applies(&node.path)))
+        };
+        if !is_honoured {
+            return Ok(());
+        }
+        self.with_inode(Call::Reserve, |node| {
+            let is_adjoining = pos <= node.reserved.end.max(node.contents.len() as u64);
+            let start = if is_adjoining {
+                node.reserved.start
+            } else {
+                pos
+            };
+            node.reserved = start..node.reserved.end.max(pos + bytes);
         })
     }
 
@@ -85,6 +121,7 @@ impl DiskFile for SimFile {
         self.with_inode(Call::SetLen, |node| {
             apply_change(&mut node.contents, &ContentChange::SetLen(len));
             node.unsynced_changes.push(ContentChange::SetLen(len));
+            node.reserved = 0..0;
         })
     }
 

@@ -214,7 +214,10 @@ impl Journal {
         if let Some(damage) = self.damage.of_segment(offsets.start).pop() {
             return Err(invalid(damage.found));
         }
-        let file = self.io.disk.open(&segment.path, OpenMode::Read)?;
+        let stored = self.inner.lock().metadata.segment_by_offset(offsets.start);
+        let file = stored
+            .ok_or(io::ErrorKind::NotFound)?
+            .open_by_path(self.io.disk.as_ref())?;
         let mut reader = SegmentReader::resume(file.as_ref(), self.group, 0, offsets.clone(), 0)?;
         let (mut builder, mut headers) = (FileBuilder::new(self.group, offsets.start), 0);
         while builder.next_offset() < offsets.end {

@@ -331,23 +331,27 @@ impl<'j> Indexer<'j> {
         }
     }
 
-    /// Adds batches that were just synced at byte `pos` to the segment's index. Called by the writer.
+    /// Adds batches that were just synced at byte `pos` to the segment's index, and returns whether that should be saved. Called by the
+    /// writer.
     pub(in crate::journal) fn add_synced(
         &self,
         segment: &Arc<Segment>,
         pos: u64,
         batches: &[StampedBatch],
-    ) {
+    ) -> bool {
         let known = segment.with(|body| Some(body.index.in_memory()?.continuation()));
         let (Some(mut more), Some(first)) = (known, batches.first()) else {
-            return;
+            return false;
         };
         let before = more.last;
         if before.end_pos != pos {
             // A rebuild has ended before the newest batches.
             match self.walk_into(segment, more, first.base_offset()) {
                 Ok(walked) if walked.end_byte == pos => more = walked.index,
-                _ => return segment.with(|body| body.index.0 = None),
+                _ => {
+                    segment.with(|body| body.index.0 = None);
+                    return false;
+                }
             }
         }
         // A control entry ends a group commit, so these batches have consecutive indexes.
@@ -366,9 +370,7 @@ impl<'j> Indexer<'j> {
             }
             _ => false,
         });
-        if is_due && self.can_save_indexes() {
-            self.save_index(segment);
-        }
+        is_due && self.can_save_indexes()
     }
 
     /// Completes and saves the index of a segment that was just sealed. Returns its last record, if it covers every batch.

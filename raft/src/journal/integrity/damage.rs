@@ -603,7 +603,7 @@ impl Journal {
                 false => Ok(()),
             }
         };
-        let scanned = match self.io.disk.open(&path, disk::OpenMode::Read) {
+        let scanned = match segment.open_by_path(self.io.disk.as_ref()) {
             Err(error) if is_media_error(&error) => {
                 Ok(vec![lost_segment_range(segment, end_offset, &error)])
             }

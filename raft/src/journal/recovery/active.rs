@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::Recovery;
-use crate::disk::{DiskFile, OpenMode, is_media_error};
+use crate::disk::{DiskFile, Io, OpenMode, is_media_error};
 use crate::journal::index::{IndexFile, Indexer, SegmentIndex, term_in};
 use crate::journal::integrity::damage::{BadRange, DamageKind, Sidecar};
 use crate::journal::quarantine::{Quarantine, QuarantineReason};
@@ -173,7 +173,7 @@ impl Recovery<'_> {
     }
 
     /// Acts on the verdict: truncates a torn tail, then removes the segment if it is empty, or else opens it for writing.
-    pub(super) fn apply_tail_verdict(&self, found: TailSegment) -> io::Result<()> {
+    pub(super) fn apply_tail_verdict(&self, io: &Io, found: TailSegment) -> io::Result<()> {
         debug_assert!(found.damage().is_none());
         let (segment, walked) = (found.segment, found.valid_prefix);
         let file = self.disk.open(&segment.path(), OpenMode::Write)?;
@@ -190,15 +190,10 @@ impl Recovery<'_> {
             file.sync_all()?;
             self.disk.sync_dir(self.dir)?;
         }
-        let zeroed_end = file.len()?.max(walked.end_byte);
-        {
-            let mut extent = segment.preallocation.lock();
-            (extent.claimed_end, extent.zeroed_end) = (walked.end_byte, zeroed_end);
-        }
+        segment.activate(io, file);
         segment.with(|body| {
             body.len = walked.end_byte;
             body.first_stamp = walked.first_timestamp_us.map(FirstStamp::Proven);
-            body.file = Some(file);
             Indexer::continue_from(body, walked.index);
         });
         self.clear_stale_damage(&segment)

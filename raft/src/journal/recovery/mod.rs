@@ -215,11 +215,11 @@ impl Journal {
             last_header,
             unverified_range: unread,
             unverified_segments: unproved,
-        } = match opening.recover(cfg.initial_roll()) {
+        } = match opening.recover(&io, cfg.initial_roll()) {
             Err(OpenError::Corrupt(_) | OpenError::Inconsistent { .. })
                 if opening.quarantine_foreign_files().map_err(wrap)? =>
             {
-                opening.recover(cfg.initial_roll())?
+                opening.recover(&io, cfg.initial_roll())?
             }
             recovered => recovered?,
         };
@@ -333,7 +333,7 @@ impl<'a> Recovery<'a> {
 
     /// Recovers the log by the table at the top of this module. An interrupted truncation must be finished first. Apart from
     /// row as, no file changes until all checks have passed.
-    fn recover(&self, initial_roll: RollSettings) -> Result<Recovered, OpenError> {
+    fn recover(&self, io: &Io, initial_roll: RollSettings) -> Result<Recovered, OpenError> {
         let wrap = |error| self.io_error(error);
         let segments = self.list_segments()?;
         self.check_names(&segments)?;
@@ -365,7 +365,7 @@ impl<'a> Recovery<'a> {
         let unread = active.map(|active| active.segment.name.base_offset..active.scanned_from);
         let unread = unread.filter(|offsets| !offsets.is_empty());
         for found in tail {
-            self.apply_tail_verdict(found).map_err(wrap)?;
+            self.apply_tail_verdict(io, found).map_err(wrap)?;
         }
         self.load_sealed_lengths(&shape).map_err(wrap)?;
         let unproved = self.remove_stale_sidecars(&shape).map_err(wrap)?;

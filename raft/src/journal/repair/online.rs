@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use crate::disk::{OpenMode, ReadAheadBuffer};
+use crate::disk::ReadAheadBuffer;
 use crate::journal::config::ReadError;
 use crate::journal::integrity::damage::DamageKind;
 use crate::journal::lookup::{HEADER_READ_AHEAD_BYTES, corruption_error, header_at};
@@ -59,7 +59,7 @@ impl Journal {
                 false => self.end_of_batch(&segment, end)?.0,
             };
             let (path, len) = (segment.path(), segment.len());
-            let file = disk.open(&path, OpenMode::Read)?;
+            let file = segment.open_by_path(disk)?;
             quarantine.copy_range(reason, &path, file.as_ref(), from..len)?;
         }
         Ok(())

@@ -1,9 +1,9 @@
 //! The job that writes appended entries to the disk.
 //!
-//! A journal's appends, rolls, truncations and state log records pass through one queue, in order. Preallocation, digests and
-//! repairs of sealed segments run beside it. Consecutive writes share one vectored call and one sync. For a state log record the
-//! job ends and the state log's callback restarts it, so no thread waits for another and inline jobs can't deadlock.
-//! `policy` decides when a commit is synced, and how.
+//! A journal's appends, rolls, truncations and state log records pass through one queue, in order. Digests and repairs of sealed
+//! segments run beside it. Consecutive writes are one commit, which the write-ahead log makes durable (see `wal_writes`) or else a sync
+//! of the segment. For that log and for the state log, the job ends and their callback continues it, so no thread waits for another and
+//! inline jobs can't deadlock. All other work on files runs on the node's segment threads.
 //!
 //! # What happens when the disk is full?
 //!
@@ -11,13 +11,11 @@
 //! Repeating the write is safe because no sync came between; a sync is never retried. [`Journal::stop_waiting`] or a shutdown
 //! fails the waiting appends without ending the process.
 
-mod policy;
-mod preallocate;
-mod wait;
 mod wal_writes;
 
 use std::collections::VecDeque;
 use std::io;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use imprint_proto::batch::StampedBatch;
@@ -28,9 +26,8 @@ use super::scan::valid_prefix::hash_of_header;
 use super::segment::Segment;
 use super::{AppendError, Done, Journal, JournalState, LogPos, journal_failed_error};
 use crate::disk::gate::{self, Admission};
-use crate::disk::{DiskFile, OpenMode};
+use crate::disk::{DiskFile, OpenMode, WriteBehind};
 use crate::statelog::Record;
-use policy::{RecentCommits, Wait};
 
 /// Runs when all earlier work is done, and returns the work to do next. May change the log in memory.
 pub(super) type PlanFn = Box<dyn FnOnce(&Arc<Journal>) -> io::Result<Vec<Work>> + Send>;
@@ -66,20 +63,16 @@ pub(super) struct WriteQueue {
     work: VecDeque<Work>,
     /// Bytes of batches that are not synced.
     pub unsynced_bytes: u64,
-    unsynced_batches: u32,
     /// Set while the writer job exists, so that a close waits for the whole queue.
     writer: Option<Admission>,
     /// The step that found the disk full. It is retried before anything else.
     step_awaiting_space: Option<Step>,
-    wait: Wait,
-    recent_commits: RecentCommits,
 }
 
 impl WriteQueue {
     pub fn push(&mut self, work: Work) {
         if let Work::Write { batch, .. } = &work {
             self.unsynced_bytes += batch.len();
-            self.unsynced_batches += 1;
         }
         self.work.push_back(work);
     }
@@ -102,11 +95,11 @@ impl WriteQueue {
         finished
     }
 
-    fn count_synced(&mut self, run: &GroupCommit) {
-        let (bytes, batches) = (run.end - run.pos, run.batches.len() as u32);
-        self.recent_commits.record(bytes, self.unsynced_batches);
-        self.unsynced_bytes = self.unsynced_bytes.saturating_sub(bytes);
-        self.unsynced_batches = self.unsynced_batches.saturating_sub(batches);
+    /// Whether the next step works on files.
+    fn needs_thread(&self) -> bool {
+        let is_instant =
+            |work: &Work| matches!(work, Work::AppendToStateLog(_) | Work::Complete(_));
+        self.step_awaiting_space.is_some() || !self.work.front().is_none_or(is_instant)
     }
 
     fn push_front(&mut self, more: Vec<Work>) {
@@ -127,6 +120,14 @@ enum Step {
     FileOp(FileOp),
     Plan(PlanFn),
     Complete(Vec<Completion>),
+}
+
+/// Where the writer job runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Thread {
+    /// On its caller's, which must not block.
+    Any,
+    Segment,
 }
 
 /// A callback to run when a step is durable.
@@ -200,7 +201,6 @@ impl JournalState {
         batch: StampedBatch,
         max_bytes: u64,
     ) -> GroupCommit {
-        self.write_queue.wait = Wait::NotBegun;
         let mut end = pos + batch.len();
         let mut batches = vec![batch];
         let finished = self
@@ -265,34 +265,8 @@ impl Journal {
     ) {
         if inner.write_queue.writer.is_none() {
             inner.write_queue.writer = Some(admission);
-        } else if !self.end_wait_if_complete(&mut inner.write_queue) {
-            return;
-        }
-        drop(inner);
-        self.spawn_writer();
-    }
-
-    fn spawn_writer(self: &Arc<Self>) {
-        if self.wait_for_more_batches() || self.submit_to_wal() {
-            return;
-        }
-        let is_small = self.has_small_write_next(&self.inner.lock().write_queue);
-        let contender = is_small.then(|| self.owner.wal().register_syncer());
-        let journal = Arc::clone(self);
-        self.io.node_offload().run(Box::new(move || {
-            journal.run_writer();
-            drop(contender);
-        }));
-    }
-
-    /// Continues the job on another thread, or ends it if nothing is queued.
-    fn resume_writer(self: &Arc<Self>) {
-        let mut inner = self.inner.lock();
-        if inner.write_queue.work.is_empty() {
-            inner.write_queue.writer = None;
-        } else {
             drop(inner);
-            self.spawn_writer();
+            self.continue_writer();
         }
     }
 
@@ -345,47 +319,85 @@ impl Journal {
         }
     }
 
-    /// The writer job. While `WriteQueue::writer` is set, exactly one exists: running, or waiting for more batches, the
-    /// state log, the write-ahead log or disk space.
-    fn run_writer(self: Arc<Self>) {
-        while !self.wait_for_more_batches() && !self.submit_to_wal() {
-            let step = self.inner.lock().next_step(self.cfg.sync_group_bytes);
-            let result = match step {
-                None => return,
-                Some(Step::AppendToStateLog(records, finished)) => {
-                    return self.append_to_state_log(records, finished);
-                }
-                Some(Step::Write(run)) => {
-                    let Some((run, file)) = self.write(run) else {
-                        return;
-                    };
-                    self.sync(run, file.as_ref());
-                    Ok(())
-                }
-                Some(Step::Roll { seal, create }) => match self.roll(seal.as_ref(), &create) {
-                    Err(error) if self.io.space.may_pass(&error) => {
-                        return self.wait_for_disk_space(Step::Roll { seal, create }, &error);
-                    }
-                    rolled => {
-                        if let (Some(sealed), Ok(())) = (&seal, &rolled) {
-                            self.spawn_digest_job(sealed);
-                        }
-                        rolled
-                    }
-                },
-                Some(Step::FileOp(act)) => act(&self),
-                Some(Step::Plan(plan)) => {
-                    plan(&self).map(|more| self.inner.lock().write_queue.push_front(more))
-                }
-                Some(Step::Complete(finished)) => {
-                    self.complete_synced(finished, None);
-                    Ok(())
-                }
-            };
-            if let Err(error) = result {
-                self.fail(&error.to_string(), Vec::new());
+    /// Continues the writer job without blocking. While `WriteQueue::writer` is set, exactly one exists: running, or waiting for a
+    /// thread, the state log, the write-ahead log or disk space.
+    fn continue_writer(self: &Arc<Self>) {
+        self.run_writer(Thread::Any);
+    }
+
+    fn run_writer(self: &Arc<Self>, mut thread: Thread) {
+        loop {
+            let mut inner = self.inner.lock();
+            if self.file_for_wal_commit(&inner).is_some() {
+                drop(inner);
+                let journal = Arc::clone(self);
+                return self
+                    .owner
+                    .wal()
+                    .submit(Box::new(move || journal.take_wal_commit()));
+            }
+            if thread == Thread::Any && inner.write_queue.needs_thread() {
+                drop(inner);
+                let journal = Arc::clone(self);
+                return self
+                    .io
+                    .run_on_segment_thread(move || journal.run_writer(Thread::Segment));
+            }
+            let step = inner.next_step(self.cfg.sync_group_bytes);
+            drop(inner);
+            if step.is_none_or(|step| self.run_step(step).is_break()) {
+                return;
+            }
+            // Other journals get their turn.
+            if !self.io.has_free_segment_thread() {
+                thread = Thread::Any;
             }
         }
+    }
+
+    /// Breaks if a callback will continue the job.
+    fn run_step(self: &Arc<Self>, step: Step) -> ControlFlow<()> {
+        let result = match step {
+            Step::AppendToStateLog(records, finished) => {
+                self.append_to_state_log(records, finished);
+                return ControlFlow::Break(());
+            }
+            Step::Write(run) => {
+                match self.write_batches(&run) {
+                    Ok(file) => self.sync(run, &file),
+                    Err(error) if self.io.space.may_pass(&error) => {
+                        self.wait_for_disk_space(Step::Write(run), &error);
+                        return ControlFlow::Break(());
+                    }
+                    Err(error) => self.fail(&error.to_string(), run.completions),
+                }
+                Ok(())
+            }
+            Step::Roll { seal, create } => match self.roll(seal.as_ref(), &create) {
+                Err(error) if self.io.space.may_pass(&error) => {
+                    self.wait_for_disk_space(Step::Roll { seal, create }, &error);
+                    return ControlFlow::Break(());
+                }
+                rolled => {
+                    if let (Some(sealed), Ok(())) = (&seal, &rolled) {
+                        self.spawn_digest_job(sealed);
+                    }
+                    rolled
+                }
+            },
+            Step::FileOp(act) => act(self),
+            Step::Plan(plan) => {
+                plan(self).map(|more| self.inner.lock().write_queue.push_front(more))
+            }
+            Step::Complete(finished) => {
+                self.complete_synced(finished, None);
+                Ok(())
+            }
+        };
+        if let Err(error) = result {
+            self.fail(&error.to_string(), Vec::new());
+        }
+        ControlFlow::Continue(())
     }
 
     /// Appends records to the state log. Its callback restarts the writer job once they are synced.
@@ -396,7 +408,7 @@ impl Journal {
                 Ok(()) => journal.complete_synced(finished, None),
                 Err(error) => journal.fail(&error.to_string(), finished),
             }
-            journal.spawn_writer();
+            journal.continue_writer();
         };
         self.owner.record(records, Box::new(then));
     }
@@ -411,7 +423,7 @@ impl Journal {
         let journal = Arc::clone(self);
         self.io
             .space
-            .wait(self.group, move || journal.spawn_writer());
+            .wait(self.group, move || journal.continue_writer());
         // If `stop_waiting` was called since the check above, it found no waiter to wake, so wake this one now.
         if self.owner.fails_on_full_disk() {
             self.io.space.retry_one(self.group);
@@ -437,65 +449,42 @@ impl Journal {
         self.inner.lock().write_queue.step_awaiting_space.is_some()
     }
 
-    /// Writes a run without syncing it. `None` ends the job: the run is parked, or the journal has failed.
-    fn write(self: &Arc<Self>, run: GroupCommit) -> Option<(GroupCommit, Arc<dyn DiskFile>)> {
-        match self.write_batches(&run) {
-            Ok(file) => return Some((run, file)),
-            Err(error) if self.io.space.may_pass(&error) => {
-                self.wait_for_disk_space(Step::Write(run), &error)
-            }
-            Err(error) => {
-                self.fail(&error.to_string(), run.completions);
-                self.resume_writer();
-            }
-        }
-        None
-    }
-
-    fn sync(self: &Arc<Self>, run: GroupCommit, file: &dyn DiskFile) {
+    /// Makes a commit durable in its segment. Blocks.
+    fn sync(self: &Arc<Self>, run: GroupCommit, file: &WriteBehind) {
         let synced = match crate::planted::Bug::AckBeforeSync.is_planted() {
             true => Ok(()),
-            false => self.sync_timed(file),
+            false => file.sync_data(),
         };
-        let segment = synced.is_ok().then(|| Arc::clone(&run.segment));
-        let (range, load) = (run.pos..run.end, self.load_of(&run));
-        self.handle_sync_result(run, synced);
-        if let Some(segment) = segment {
-            self.preallocate_if_needed(&segment, file, range, load);
+        let (end, bytes) = (run.end, run.end - run.pos);
+        if self.handle_sync_result(run, synced) {
+            self.indexer().save_active_beside_writer();
+        }
+        if file.take_due(end) {
+            self.reserve_space(file, end, bytes);
         }
     }
 
-    fn sync_timed(&self, file: &dyn DiskFile) -> io::Result<()> {
-        let begun_us = self.io.clock.steady_micros();
-        let synced = file.sync_data();
-        let micros = self.io.clock.steady_micros().saturating_sub(begun_us);
-        self.io.pacer.count_sync(micros);
-        synced
-    }
-
-    /// Reports the result of a run's sync.
-    fn handle_sync_result(self: &Arc<Self>, run: GroupCommit, synced: io::Result<()>) {
+    /// Reports the result of a commit's sync. Returns whether the segment's index should be saved.
+    fn handle_sync_result(self: &Arc<Self>, run: GroupCommit, synced: io::Result<()>) -> bool {
         if let Err(error) = synced {
-            return self.fail(&error.to_string(), run.completions);
+            self.fail(&error.to_string(), run.completions);
+            return false;
         }
-        self.inner.lock().write_queue.count_synced(&run);
-        if run.has_full_batches() {
-            let now_us = self.io.clock.steady_micros();
-            self.io.pacer.count_bytes(run.end - run.pos, now_us);
+        {
+            let unsynced = &mut self.inner.lock().write_queue.unsynced_bytes;
+            *unsynced = unsynced.saturating_sub(run.end - run.pos);
         }
         self.hash_synced(&run.segment, run.pos, &run.batches);
-        self.indexer()
+        let is_index_due = self
+            .indexer()
             .add_synced(&run.segment, run.pos, &run.batches);
         self.complete_synced(run.completions, run.batches.last());
+        is_index_due
     }
 
     /// Writes a run's batches. On a full disk it retries once if releasing the reserve file frees space.
-    fn write_batches(&self, run: &GroupCommit) -> io::Result<Arc<dyn DiskFile>> {
+    fn write_batches(&self, run: &GroupCommit) -> io::Result<Arc<WriteBehind>> {
         let file = self.active_file(&run.segment)?;
-        {
-            let mut extent = run.segment.preallocation.lock();
-            extent.claimed_end = extent.claimed_end.max(run.end);
-        }
         let mut parts: Vec<&[u8]> = Vec::with_capacity(run.batches.len() * 2);
         for batch in &run.batches {
             let (header, blob) = batch.parts();
@@ -514,13 +503,12 @@ impl Journal {
     }
 
     /// The segment's file, open for writing while it is active.
-    pub(super) fn active_file(&self, segment: &Segment) -> io::Result<Arc<dyn DiskFile>> {
-        if let Some(file) = segment.with(|body| body.file.clone().filter(|_| !body.sealed)) {
+    fn active_file(&self, segment: &Segment) -> io::Result<Arc<WriteBehind>> {
+        if let Some(file) = segment.with(|body| body.active_file.clone()) {
             return Ok(file);
         }
         let file = self.io.disk.open(&segment.path(), OpenMode::Write)?;
-        segment.with(|body| body.file = Some(Arc::clone(&file)));
-        Ok(file)
+        Ok(segment.activate(&self.io, file))
     }
 
     /// Advances the synced position, shrinks the tail cache, and runs the callbacks of the synced entries.
@@ -570,17 +558,23 @@ impl Journal {
             made => made,
         };
         let file = self.io.space.with_reserve(disk, create_new)?;
-        create.with(|body| body.file = Some(file));
-        self.io.disk.sync_dir(&self.dir)
+        self.io.disk.sync_dir(&self.dir)?;
+        let first_commit_bytes = self.unsynced_bytes();
+        self.reserve_space(&create.activate(&self.io, file), 0, first_commit_bytes);
+        Ok(())
     }
 
-    /// Frees what was preallocated, which may lie beyond the file's length, and syncs the segment, whose bytes are then final.
+    /// Frees the space and any zeros after the last batch, and syncs the segment, whose bytes are then final.
     fn seal(&self, segment: &Arc<Segment>) -> io::Result<()> {
-        segment.preallocation.lock().stopped = true;
+        // A roll that has found the disk full is repeated.
+        if segment.with(|body| body.sealed) {
+            return Ok(());
+        }
         let file = self.active_file(segment)?;
         file.set_len(segment.len())?;
         file.sync_all()?;
-        segment.with(|body| body.sealed = true);
+        let plain = Some(file.plain_file());
+        segment.with(|body| (body.file, body.active_file, body.sealed) = (plain, None, true));
         self.touch_lru(segment);
         Ok(())
     }

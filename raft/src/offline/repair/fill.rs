@@ -27,6 +27,7 @@ use crate::journal::repair::{Mend, MendError, OfferError, RangeEnd, RepairBatch,
 use crate::journal::scan::reader::ScanResult;
 use crate::journal::scan::valid_prefix::{ScanDepth, is_foreign};
 use crate::journal::{SegmentName, group_dir};
+use crate::offline::segment::open_completed;
 use crate::statelog::{GroupState, NodeState};
 
 /// Whether anything is written.
@@ -147,7 +148,7 @@ impl Source {
                 PositionResolver::new(kept, &[name], end),
             );
             let path = source.join(name.file_name());
-            let file = disk.open(&path, OpenMode::Read).map_err(io_error(&path))?;
+            let file = open_completed(disk, &path).map_err(io_error(&path))?;
             let places = PositionResolver::new(their_state, &[name], end);
             let donor = Donor {
                 log: &log,

@@ -2,6 +2,8 @@
 //!
 //! The file is preallocated and reused, so that a sync changes no metadata. A checkpoint gives it a new random salt, which seeds the
 //! checksums: that invalidates the old frames, and no payload in them can pose as a new one.
+//!
+//! Appends bypass the page cache, in whole blocks. A frame's first block thus repeats the end of the one before, as a page would.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -12,7 +14,8 @@ use std::sync::{Arc, Weak};
 use super::frame::{Frame, HEADER_LEN, end_marker};
 use super::header::{self, FIRST_FRAME_POS, HEADER_BYTES};
 use super::{MAX_SYNCED_TOGETHER, UnsyncedWrite, sync_together};
-use crate::disk::{self, Disk, DiskFile, Io, OpenMode, is_no_space};
+use crate::disk::{self, BLOCK_BYTES, Disk, DiskFile, Io, OpenMode, WriteBehind, is_no_space};
+use crate::planted::Bug;
 
 pub(super) const MIN_FILE_BYTES: u64 = 2 * FIRST_FRAME_POS;
 /// An erasure joins writes that are this close, since a device counts operations.
@@ -33,6 +36,10 @@ pub(super) struct WalFile {
     path: PathBuf,
     /// `None` until the first checkpoint creates it.
     file: Option<Arc<dyn DiskFile>>,
+    /// The handle for appends.
+    direct: Option<Arc<dyn DiskFile>>,
+    /// The bytes before `free_range` in its first block, which the next append writes again.
+    last_block: Vec<u8>,
     salt: u64,
     free_range: Range<u64>,
     /// What compression has saved since the last checkpoint. It counts as used, so that it lengthens no replay.
@@ -42,9 +49,10 @@ pub(super) struct WalFile {
     /// The writes before it that were neither zeroed nor, at that time, overwritten.
     old_places: Vec<Place>,
     /// The segments that have writes in this file, by Raft group and path. A checkpoint must sync them.
-    unsynced_segments: BTreeMap<(u64, Arc<Path>), Weak<dyn DiskFile>>,
+    unsynced_segments: BTreeMap<(u64, Arc<Path>), Weak<WriteBehind>>,
     /// The file is full or has failed, and takes no append until a checkpoint succeeds.
     pub needs_checkpoint: bool,
+    lacks_space: bool,
     /// Never cleared, because a sync that succeeds after a failed one does not prove that the data is on disk.
     pub has_failed: bool,
 }
@@ -54,6 +62,8 @@ impl WalFile {
         Self {
             path,
             file: None,
+            direct: None,
+            last_block: Vec::new(),
             salt: 0,
             free_range: 0..0,
             saved_bytes: 0,
@@ -61,16 +71,9 @@ impl WalFile {
             old_places: Vec::new(),
             unsynced_segments: BTreeMap::new(),
             needs_checkpoint: false,
+            lacks_space: false,
             has_failed: false,
         }
-    }
-
-    pub fn has_writes_of(&self, group: u64) -> bool {
-        let first = self
-            .unsynced_segments
-            .range((group, Path::new("").into())..)
-            .next();
-        first.is_some_and(|((of, _), _)| *of == group)
     }
 
     /// 0 until the file is created.
@@ -78,9 +81,11 @@ impl WalFile {
         self.free_range.end
     }
 
-    /// The number of Raft groups that have writes in this file.
-    pub fn groups(&self) -> usize {
-        BTreeSet::from_iter(self.unsynced_segments.keys().map(|(group, _)| group)).len()
+    /// Lets the next append create the file again, if a full disk has put it out of use.
+    pub fn retry_after_full_disk(&mut self) {
+        if std::mem::take(&mut self.lacks_space) && !self.has_failed {
+            self.needs_checkpoint = false;
+        }
     }
 
     /// Writes and syncs a frame. Returns false if this file or the disk is full, or the file is not created yet.
@@ -89,15 +94,17 @@ impl WalFile {
         let start = self.free_range.start;
         let trailer = frame.finish(self.salt, start);
         let end = start + frame.len() + trailer.len() as u64;
-        let fits = end + HEADER_LEN as u64 + saved_bytes <= self.free_range.end;
-        let Some(file) = self.file.as_ref().filter(|_| fits) else {
+        let blocks_end = (end + HEADER_LEN as u64).next_multiple_of(BLOCK_BYTES as u64);
+        let fits = blocks_end + saved_bytes <= self.free_range.end;
+        let Some(file) = self.direct.as_ref().filter(|_| fits) else {
             return Ok(false);
         };
-        self.unsynced_segments.extend(
-            writes
-                .iter()
-                .map(|write| ((write.group, Arc::clone(&write.path)), write.file.clone())),
-        );
+        self.unsynced_segments.extend(writes.iter().map(|write| {
+            (
+                (write.group, Arc::clone(&write.path)),
+                Arc::downgrade(&write.file),
+            )
+        }));
         let in_file = |at: u64| u32::try_from(start + at).expect("the file is below 4 GiB");
         self.places
             .extend(frame.writes.iter().map(|(group, bytes)| Place {
@@ -106,12 +113,15 @@ impl WalFile {
                 end: in_file(bytes.end),
             }));
         let marker = end_marker(self.salt, end);
-        match file.write_all_at(&[frame.bytes(), &trailer, &marker], start) {
+        let padding = &[0; BLOCK_BYTES][..(blocks_end - end) as usize - HEADER_LEN];
+        let parts = [&self.last_block, frame.bytes(), &trailer, &marker, padding];
+        match file.write_all_at(&parts, start - self.last_block.len() as u64) {
             Err(error) if is_no_space(&error) => return Ok(false),
             written => written?,
         }
+        self.last_block = last_bytes(&parts[..3], end as usize % BLOCK_BYTES);
         (self.free_range.start, self.saved_bytes) = (end, saved_bytes);
-        if !crate::planted::Bug::AckBeforeSync.is_planted() {
+        if !Bug::AckBeforeSync.is_planted() {
             file.sync_data()?;
         }
         Ok(true)
@@ -165,31 +175,36 @@ impl WalFile {
         Ok(())
     }
 
-    /// Syncs the segments that have writes in this file, then empties it and grows it to `bytes`. If the disk is full, the file is
-    /// cut back to its header and stays unused until the next start.
+    /// Completes and syncs the segments that have writes in this file, then empties it and grows it to `bytes`. If the disk is full, the file is
+    /// cut back to its header and is out of use for now.
     pub fn checkpoint(&mut self, io: &Io, bytes: u64, salt: u64) -> io::Result<()> {
         let disk = io.disk.as_ref();
         let segments = self
             .unsynced_segments
             .iter()
             .filter_map(|((_, path), written)| {
-                // Prefer the writer's handle: it still reports a failed write, and follows a file that was moved.
+                // Prefer the writer's handle: it may hold bytes, reports a failed write, and follows a file that was moved.
                 let reopen = || disk.open(path.as_ref(), OpenMode::Write);
-                match written.upgrade().map_or_else(reopen, Ok) {
+                match written.upgrade().map_or_else(reopen, |file| Ok(file)) {
                     // The segment was deleted by a trim, or with its replica.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => None,
                     file => Some(file),
                 }
             });
         let written = self.free_range.start + self.saved_bytes;
-        sync_together(segments, per_step(self.unsynced_segments.len(), written))?;
+        if !Bug::CheckpointSkipsSegments.is_planted() {
+            sync_together(segments, per_step(self.unsynced_segments.len(), written))?;
+        }
         if self.has_failed || io.has_failed() {
             return Err(io::Error::other("the disk has failed"));
         }
         match self.reset(io, bytes, salt) {
             Err(error) if is_no_space(&error) => {
                 tracing::warn!(%error, "no disk space for the write-ahead log");
-                self.needs_checkpoint = true;
+                (self.needs_checkpoint, self.lacks_space) = (true, true);
+                (self.direct, self.free_range) = (None, 0..0);
+                self.places.clear();
+                self.old_places.clear();
                 if let Some(file) = self.file.take() {
                     drop_frames(file.as_ref())?;
                 }
@@ -203,7 +218,11 @@ impl WalFile {
     fn reset(&mut self, io: &Io, bytes: u64, salt: u64) -> io::Result<()> {
         let file = match &self.file {
             Some(file) => file,
-            None => self.file.insert(open_or_create(&*io.disk, &self.path)?),
+            None => {
+                let file = open_or_create(&*io.disk, &self.path)?;
+                self.direct = Some(io.disk.open(&self.path, OpenMode::Direct)?);
+                self.file.insert(file)
+            }
         };
         if file.len()? == HEADER_BYTES {
             // The header may name the file's earlier length, and a power loss during the growth would then look like damage.
@@ -217,7 +236,10 @@ impl WalFile {
         // Only once the new salt is durable: under the old one, the marker would look like damage to the first frame.
         file.write_all_at(&[&end_marker(salt, FIRST_FRAME_POS)], FIRST_FRAME_POS)?;
         file.sync_data()?;
+        // A direct write would have to evict each of its pages.
+        file.drop_cached()?;
         self.forget_overwritten();
+        self.last_block.clear();
         self.old_places.append(&mut self.places);
         self.saved_bytes = 0;
         (self.salt, self.free_range, self.needs_checkpoint) = (salt, FIRST_FRAME_POS..bytes, false);
@@ -231,6 +253,17 @@ impl WalFile {
             None => leave_empty(disk, &self.path, 0),
         }
     }
+}
+
+/// The last `count` bytes of `parts`.
+fn last_bytes(parts: &[&[u8]], count: usize) -> Vec<u8> {
+    let mut skipped = parts.iter().map(|part| part.len()).sum::<usize>() - count;
+    let mut bytes = Vec::with_capacity(count);
+    for part in parts {
+        bytes.extend_from_slice(part.get(skipped..).unwrap_or_default());
+        skipped = skipped.saturating_sub(part.len());
+    }
+    bytes
 }
 
 /// How many of these segments, which got `bytes` in all, are synced together.

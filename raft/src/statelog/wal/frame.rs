@@ -2,13 +2,11 @@
 
 use std::io;
 use std::ops::{Range, RangeInclusive};
-use std::path::Path;
 
 use bytes::{Buf, BufMut, Bytes};
 use lz4_flex::block;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::UnsyncedWrite;
 use super::trailer::Trailer;
 use crate::datadir::GROUPS;
 
@@ -16,6 +14,8 @@ use crate::datadir::GROUPS;
 pub(super) const HEADER_LEN: usize = 12;
 /// Where a write's path begins, after its position and the path's length.
 const PATH_POS: usize = 8 + 4;
+/// What precedes a write's batches, if its path is a segment's.
+const USUAL_PREFIX_BYTES: usize = 112;
 /// The bit of the body length that marks a compressed body.
 const COMPRESSED: u32 = 1 << 31;
 /// The bit of the body length that marks a [`Trailer`], which is stored as a frame without writes.
@@ -34,9 +34,13 @@ pub(super) struct Frame {
 }
 
 impl Frame {
-    pub fn new() -> Self {
+    /// An empty frame, with room for so many writes of `length` bytes in all.
+    pub fn new(writes: usize, length: u64) -> Self {
+        let mut bytes =
+            Vec::with_capacity(HEADER_LEN + writes * USUAL_PREFIX_BYTES + length as usize);
+        bytes.resize(HEADER_LEN, 0);
         Self {
-            bytes: vec![0; HEADER_LEN],
+            bytes,
             plain_len: None,
             has_trailer: false,
             writes: Vec::new(),
@@ -76,19 +80,16 @@ impl Frame {
         true
     }
 
-    /// Adds a write to the frame. Returns `None` if its path is not inside the data directory `data`, or is not UTF-8.
-    pub fn push(&mut self, data: &Path, write: &UnsyncedWrite) -> Option<()> {
-        let path = write.path.strip_prefix(data).ok()?.to_str()?;
-        let length: usize = write.parts.iter().map(Bytes::len).sum();
+    /// Adds a write at `pos` of the file with this path within the data directory.
+    pub fn push(&mut self, group: u64, path: &str, pos: u64, parts: &[Bytes]) {
+        let length: usize = parts.iter().map(Bytes::len).sum();
         let (start, bytes) = (self.len(), &mut self.bytes);
-        bytes.reserve(PATH_POS + path.len() + 4 + length);
-        bytes.put_u64_le(write.pos);
+        bytes.put_u64_le(pos);
         bytes.put_u32_le(path.len() as u32);
         bytes.put_slice(path.as_bytes());
         bytes.put_u32_le(length as u32);
-        write.parts.iter().for_each(|part| bytes.put_slice(part));
-        self.writes.push((write.group, start..self.len()));
-        Some(())
+        parts.iter().for_each(|part| bytes.put_slice(part));
+        self.writes.push((group, start..self.len()));
     }
 
     pub fn bytes(&self) -> &[u8] {

@@ -1,8 +1,7 @@
-//! The write-ahead log (WAL): one sync for the small appends of many Raft groups.
+//! The write-ahead log (WAL): one write and one sync for the appends of all Raft groups.
 //!
-//! A batch is always written to its segment. While several groups wait for syncs, the segment's sync is replaced by a copy of the
-//! write in the WAL. A checkpoint syncs the segments and empties the WAL; a start repeats its writes before any recovery. Two files
-//! take turns, so that a checkpoint delays no append.
+//! A commit is durable once its copy is here, and its segment gets it later. A checkpoint completes and syncs the segments, and empties
+//! the WAL; a start repeats its writes before any recovery. Two files take turns, so that a checkpoint delays no append.
 //!
 //! Invariant: **every write in the WAL may be repeated at any time.** Whoever truncates or recreates a segment calls
 //! [`Wal::checkpoint_group`] first. Since no record cancels another, a damaged WAL can lose writes but never bring back truncated ones. The
@@ -25,16 +24,16 @@ mod scan;
 mod search;
 mod trailer;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::disk::{DiskFile, Io, SpaceLevel, is_no_space};
+use crate::disk::{DiskFile, Io, SpaceLevel, WriteBehind, is_no_space};
 use crate::seams::Entropy;
 use file::WalFile;
 use frame::Frame;
@@ -42,10 +41,10 @@ use frame::Frame;
 /// The files' names in the state log's directory.
 pub(crate) const FILE_NAMES: [&str; 2] = ["a.wal", "b.wal"];
 
-/// The WAL comes into use when this many Raft groups are syncing small writes at the same time.
-const MIN_CONCURRENT_SYNCERS: usize = 3;
-/// The WAL goes out of use after this many consecutive syncs that served at most one Raft group.
-const MAX_UNSHARED_SYNCS: u32 = 64;
+/// A larger commit syncs its segment, which adds at most a quarter to it. Five full batches of a Java producer are smaller.
+const MAX_WRITE_BYTES: u64 = 96 << 10;
+/// The log is checkpointed after so many ticks without an append, so that a quiet node does not depend on it.
+const IDLE_TICKS: u32 = 4;
 /// No more writes are added to a frame once it has this size.
 const MAX_FRAME_BYTES: u64 = 1 << 20;
 /// After a frame that did not shrink, so many are written without an attempt.
@@ -61,11 +60,11 @@ const FREE_BYTES_PER_BYTE: u64 = 16;
 /// So many segments share a commit of the file system's journal.
 const MAX_SYNCED_TOGETHER: usize = 16;
 
-/// A segment write that is done, but not synced.
+/// A commit that its segment holds in memory.
 pub(crate) struct UnsyncedWrite {
     pub group: u64,
     pub path: Arc<Path>,
-    pub file: Weak<dyn DiskFile>,
+    pub file: Arc<WriteBehind>,
     pub pos: u64,
     pub parts: Vec<Bytes>,
     pub done: Box<dyn FnOnce(WalOutcome) + Send>,
@@ -81,18 +80,14 @@ pub(crate) enum WalOutcome {
     Failed,
 }
 
-/// Does a Raft group's segment write. The WAL's job calls it just before a sync, so that it includes the latest appends.
-pub(crate) type SegmentWriteFn = Box<dyn FnOnce() -> Option<UnsyncedWrite> + Send>;
+/// Gives a Raft group's next commit. The WAL's job calls it just before a sync.
+pub(crate) type NextCommitFn = Box<dyn FnOnce() -> Option<UnsyncedWrite> + Send>;
 
-/// A guard that a Raft group holds while it syncs small writes itself. The reference count measures contention.
-pub(crate) type SyncerGuard = Arc<()>;
-
-/// The node's write-ahead log, which lets small appends of many Raft groups share one sync.
+/// The node's write-ahead log.
 pub(crate) struct Wal {
     io: Io,
     data_dir: PathBuf,
     settings: OnceLock<WalSettings>,
-    concurrent_syncers: SyncerGuard,
     queue: Mutex<SyncQueue>,
     /// Locked during an append, a checkpoint or an erasure.
     files: [Mutex<WalFile>; 2],
@@ -114,9 +109,14 @@ struct WalSettings {
 #[derive(Default)]
 struct SyncQueue {
     /// At most one for each Raft group.
-    pending_writes: VecDeque<SegmentWriteFn>,
+    pending_writes: VecDeque<NextCommitFn>,
     job_running: bool,
-    unshared_syncs_until_bypass: u32,
+    /// The Raft groups that have writes in each file. Nobody waits for a checkpoint to learn that.
+    groups: [BTreeSet<u64>; 2],
+    /// Each Raft group's segment that may hold bytes in memory. This keeps those for a checkpoint, even if their journal is dropped.
+    unwritten: BTreeMap<u64, Arc<WriteBehind>>,
+    /// The calls of [`Wal::tick`] since the last append.
+    idle_ticks: u32,
     current_file: usize,
     is_version_8: bool,
     /// So many compressible frames are written without an attempt to compress them.
@@ -130,7 +130,6 @@ impl Wal {
             io,
             data_dir: dir.parent().unwrap_or(dir).to_owned(),
             settings: OnceLock::new(),
-            concurrent_syncers: Arc::default(),
             queue: Mutex::default(),
             files: FILE_NAMES.map(|name| Mutex::new(WalFile::new(dir.join(name)))),
             is_created: Default::default(),
@@ -167,36 +166,79 @@ impl Wal {
         self.queue.lock().is_version_8 = true;
     }
 
-    pub fn register_syncer(&self) -> SyncerGuard {
-        let contender = Arc::clone(&self.concurrent_syncers);
-        if Arc::strong_count(&contender) > MIN_CONCURRENT_SYNCERS && self.settings.get().is_some() {
-            self.queue.lock().unshared_syncs_until_bypass = MAX_UNSHARED_SYNCS;
-        }
-        contender
+    /// The largest commit for [`Wal::submit`]. 0 if the log is off, and while disk space is low.
+    pub fn max_write_bytes(&self) -> u64 {
+        let settings = self.settings.get();
+        let settings = settings.filter(|_| self.io.space.level() == SpaceLevel::Enough);
+        settings.map_or(0, |it| MAX_WRITE_BYTES.min(it.file_bytes / 4))
     }
 
-    /// Whether small writes should go to [`Wal::submit`].
-    pub fn is_in_use(&self) -> bool {
-        self.io.space.level() == SpaceLevel::Enough
-            && self.queue.lock().unshared_syncs_until_bypass > 0
+    /// Has all segments written, checkpoints an idle log, and tries again to use a file that found the disk full. The node calls this
+    /// every second. The caller must hold no lock, because the jobs may run inline.
+    pub fn tick(self: &Arc<Self>) {
+        let (unwritten, has_become_idle) = {
+            let mut queue = self.queue.lock();
+            queue.idle_ticks = queue.idle_ticks.saturating_add(1);
+            (
+                std::mem::take(&mut queue.unwritten),
+                queue.idle_ticks == IDLE_TICKS,
+            )
+        };
+        for (group, file) in unwritten {
+            self.io
+                .run_on_segment_thread(move || file.flush_or_fail(group));
+        }
+        if has_become_idle {
+            let wal = Arc::clone(self);
+            // It reports a failure itself.
+            let job = move || drop(wal.checkpoint_if(|groups| !groups.is_empty()));
+            self.io.offload.run(Box::new(job));
+        }
+        for mut file in self.files.iter().filter_map(Mutex::try_lock) {
+            file.retry_after_full_disk();
+        }
     }
 
     /// Queues `writer` for the next shared sync. The caller must hold no lock, because the job may run inline.
-    pub fn submit(self: &Arc<Self>, writer: SegmentWriteFn) {
+    pub fn submit(self: &Arc<Self>, writer: NextCommitFn) {
         let mut queue = self.queue.lock();
         queue.pending_writes.push_back(writer);
         if !std::mem::replace(&mut queue.job_running, true) {
             drop(queue);
             let wal = Arc::clone(self);
-            self.io.offload.run(Box::new(move || wal.run_sync_job()));
+            let job = move || wal.run_sync_job();
+            self.io.offload.run_after_ready_tasks(Box::new(job));
         }
     }
 
     /// Checkpoints every WAL file that has writes of this Raft group. Writes in flight are not covered. Blocks.
     pub fn checkpoint_group(&self, group: u64) -> io::Result<()> {
-        self.lock_created_files()
-            .filter(|file| file.has_writes_of(group))
-            .try_for_each(|file| self.checkpoint(file))
+        self.checkpoint_if(|groups| groups.contains(&group))?;
+        // A file that stays open keeps its disk space after a deletion.
+        let mut queue = self.queue.lock();
+        if queue
+            .unwritten
+            .get(&group)
+            .is_some_and(|file| !file.holds_bytes())
+        {
+            queue.unwritten.remove(&group);
+        }
+        Ok(())
+    }
+
+    /// `is_due` gets the Raft groups that have writes in a file.
+    fn checkpoint_if(&self, is_due: impl Fn(&BTreeSet<u64>) -> bool) -> io::Result<()> {
+        let is_due = |index: usize| is_due(&self.queue.lock().groups[index]);
+        for index in (0..FILE_NAMES.len()).filter(|index| is_due(*index)) {
+            let mut file = self.files[index].lock();
+            if is_due(index)
+                && let Err(error) = self.empty(index, &mut file)
+            {
+                self.fail(file, &error);
+                return Err(error);
+            }
+        }
+        Ok(())
     }
 
     /// Locks each file that may hold writes, in turn.
@@ -266,27 +308,23 @@ impl Wal {
         let limit = MAX_FRAME_BYTES.min(self.settings().file_bytes / 4);
         let next = || self.queue.lock().pending_writes.pop_front();
         loop {
-            let (mut frame, mut writes) = (Frame::new(), Vec::new());
-            while frame.len() < limit
-                && let Some(writer) = next()
+            let (mut writes, mut bytes) = (Vec::new(), 0);
+            while bytes < limit
+                && let Some(next_commit) = next()
             {
-                let Some(write) = writer() else { continue };
-                match frame.push(&self.data_dir, &write) {
-                    Some(()) => writes.push(write),
-                    None => (write.done)(WalOutcome::Declined),
-                }
+                let Some(write) = next_commit() else { continue };
+                bytes += write
+                    .parts
+                    .iter()
+                    .map(|part| part.len() as u64)
+                    .sum::<u64>();
+                writes.push(write);
             }
-            let served = writes.len();
-            if served > 0 {
-                self.apply_version_8(&mut frame);
-                let outcome = self.append(&mut frame, &writes);
+            if !writes.is_empty() {
+                let outcome = self.append(&writes, bytes);
                 writes.into_iter().for_each(|write| (write.done)(outcome));
             }
             let mut queue = self.queue.lock();
-            queue.unshared_syncs_until_bypass = match served {
-                0 | 1 => queue.unshared_syncs_until_bypass.saturating_sub(1),
-                _ => MAX_UNSHARED_SYNCS,
-            };
             if queue.pending_writes.is_empty() {
                 queue.job_running = false;
                 return;
@@ -306,7 +344,17 @@ impl Wal {
         self.queue.lock().frames_until_attempt = next;
     }
 
-    fn append(self: &Arc<Self>, frame: &mut Frame, writes: &[UnsyncedWrite]) -> WalOutcome {
+    /// `bytes` is the length of all their batches.
+    fn append(self: &Arc<Self>, writes: &[UnsyncedWrite], bytes: u64) -> WalOutcome {
+        let mut frame = Frame::new(writes.len(), bytes);
+        for write in writes {
+            let path = write.path.strip_prefix(&self.data_dir).ok();
+            let Some(path) = path.and_then(Path::to_str) else {
+                return WalOutcome::Declined;
+            };
+            frame.push(write.group, path, write.pos, &write.parts);
+        }
+        self.apply_version_8(&mut frame);
         let current = self.queue.lock().current_file;
         for index in [current, 1 - current] {
             let Some(mut file) = self.files[index]
@@ -315,9 +363,14 @@ impl Wal {
             else {
                 continue;
             };
-            match file.append(frame, writes) {
+            match file.append(&mut frame, writes) {
                 Ok(true) => {
-                    self.queue.lock().current_file = index;
+                    let mut queue = self.queue.lock();
+                    (queue.current_file, queue.idle_ticks) = (index, 0);
+                    for write in writes {
+                        queue.groups[index].insert(write.group);
+                        queue.unwritten.insert(write.group, Arc::clone(&write.file));
+                    }
                     return WalOutcome::Durable;
                 }
                 Ok(false) => {
@@ -339,7 +392,7 @@ impl Wal {
     /// Checkpoints a file that is full, or creates it. A failure is reported to `Io::fatal`.
     fn make_room(&self, index: usize) {
         let mut file = self.files[index].lock();
-        let emptied = self.empty(&mut file);
+        let emptied = self.empty(index, &mut file);
         // Before the file is unlocked, and so before its first write.
         self.is_created[index].store(true, Ordering::SeqCst);
         if let Err(error) = emptied {
@@ -347,26 +400,23 @@ impl Wal {
         }
     }
 
-    fn checkpoint(&self, mut file: MutexGuard<'_, WalFile>) -> io::Result<()> {
-        let done = self.empty(&mut file);
-        done.inspect_err(|error| self.fail(file, error))
-    }
-
-    fn empty(&self, file: &mut WalFile) -> io::Result<()> {
-        let bytes = self.next_size(file);
+    fn empty(&self, index: usize, file: &mut WalFile) -> io::Result<()> {
+        let groups = self.queue.lock().groups[index].len();
+        let bytes = self.next_size(file, groups);
         let before = file.len();
-        let done = file.checkpoint(&self.io, bytes, self.settings().entropy.next_u64());
+        file.checkpoint(&self.io, bytes, self.settings().entropy.next_u64())?;
+        self.queue.lock().groups[index].clear();
         if before > 0 && file.len() > before {
             tracing::info!(
                 bytes = file.len(),
                 "a file of the write-ahead log has grown"
             );
         }
-        done
+        Ok(())
     }
 
     /// The least size of a file after its checkpoint. A full one grows to at most twice its size, and a new one to its size before the start.
-    fn next_size(&self, file: &WalFile) -> u64 {
+    fn next_size(&self, file: &WalFile, groups: usize) -> u64 {
         let WalSettings {
             file_bytes, grows, ..
         } = *self.settings();
@@ -375,7 +425,7 @@ impl Wal {
         }
         let (most, groups) = match file.len() {
             0 => self.earlier.get().copied().unwrap_or_default(),
-            len => (2 * len, file.groups()),
+            len => (2 * len, groups),
         };
         let growth = 1 + groups.saturating_sub(GROUPS_WITHOUT_GROWTH) / GROUPS_PER_SIZE;
         let wanted = file_bytes * growth.min(MAX_GROWTH) as u64;

@@ -283,6 +283,22 @@ pub(crate) fn dependent_groups(state: &NodeState) -> Vec<u64> {
     unclean.map(|(group, _)| *group).collect()
 }
 
+/// The writes that a replay would make in `segment`, by position. Writes nothing.
+pub(crate) fn writes_of(
+    disk: &dyn Disk,
+    dir: &Path,
+    segment: &Path,
+) -> io::Result<BTreeMap<u64, Vec<u8>>> {
+    let (data, mut writes) = (disk::parent(dir)?, BTreeMap::new());
+    read_log(disk, dir, Reach::FirstRun, |name, pos, bytes| {
+        if data.join(name) == segment {
+            writes.insert(pos, bytes.to_vec());
+        }
+        Ok(())
+    })?;
+    Ok(writes)
+}
+
 /// Writes nothing.
 pub(crate) fn preview(disk: &dyn Disk, dir: &Path) -> Preview {
     let data = dir.parent().unwrap_or(dir);

@@ -165,7 +165,7 @@ mod tests {
     use super::*;
     use crate::disk::sim::Call;
     use crate::disk::{Disk, OpenMode, SimDisk};
-    use crate::statelog::wal::{UnsyncedWrite, frame::Frame};
+    use crate::statelog::wal::frame::Frame;
 
     /// A file with the salt 7, and a frame for each payload and salt. The end marker follows the last frame with that salt.
     fn file_with(frames: Vec<(Vec<u8>, u64)>, compresses: bool) -> Arc<dyn DiskFile> {
@@ -180,16 +180,8 @@ mod tests {
         header::write(file.as_ref(), 7, 0).unwrap();
         let (mut pos, mut end) = (FIRST_FRAME_POS, FIRST_FRAME_POS);
         for (payload, salt) in frames {
-            let (mut frame, length) = (Frame::new(), payload.len());
-            let write = UnsyncedWrite {
-                group: 1,
-                path: Path::new("/data/groups/s").into(),
-                file: Arc::downgrade(&file),
-                pos: 3,
-                parts: vec![payload.into()],
-                done: Box::new(drop),
-            };
-            frame.push(Path::new("/data"), &write).unwrap();
+            let (mut frame, length) = (Frame::new(1, 0), payload.len());
+            frame.push(1, "groups/s", 3, &[payload.into()]);
             frame.has_trailer = true;
             if compresses {
                 assert_eq!(frame.is_compressible() && frame.compress(), length == 9000);

@@ -140,6 +140,10 @@ impl History {
         io.index_record_times();
         let state =
             StateLog::open(io.clone(), &data.join("state")).map_err(|e| format!("{e:?}"))?;
+        // Half of the lives have a write-ahead log, which is full after a few batches.
+        if self.model.tag.is_multiple_of(2) {
+            state.share_syncs(24 << 10, Arc::new(super::Counter::default()));
+        }
         let journal = Journal::open(
             io.clone(),
             group_dir(&data),

@@ -23,7 +23,7 @@ use imprint_raft::journal::{
     AppendError, ControlKind, Journal, JournalConfig, LogPos, NewEntry, OpenError, SnapshotPoint,
     StateLog, StoredEntry,
 };
-use imprint_raft::seams::Clock;
+use imprint_raft::seams::{Clock, Entropy};
 use parking_lot::Mutex;
 
 /// In memory where that is possible: a killed process loses nothing that it wrote, so syncs would only take time.
@@ -52,6 +52,16 @@ impl Clock for TestClock {
 
     fn steady_micros(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// Salts for a write-ahead log.
+#[derive(Debug, Default)]
+pub struct Counter(AtomicU64);
+
+impl Entropy for Counter {
+    fn fill(&self, bytes: &mut [u8]) {
+        bytes.copy_from_slice(&self.0.fetch_add(1, Ordering::Relaxed).to_le_bytes());
     }
 }
 
@@ -100,7 +110,6 @@ pub fn small() -> JournalConfig {
     JournalConfig {
         segment_bytes: 2_000,
         tail_cache_bytes: 1_500,
-        zero_step_bytes: 4_096,
         ..JournalConfig::default()
     }
 }

@@ -31,8 +31,6 @@ pub struct Counts {
     pub bytes: u64,
     pub operations: u64,
     pub segment_syncs: u64,
-    /// Zeros that were written to segments.
-    pub zero_bytes: u64,
     pub wal_bytes: u64,
 }
 
@@ -139,8 +137,6 @@ impl DiskFile for File {
         let counts = &mut self.volume.state.lock().counts;
         if is(&self.path, "wal") {
             counts.wal_bytes += bytes;
-        } else if parts[0].iter().take(256).all(|byte| *byte == 0) {
-            counts.zero_bytes += bytes;
         }
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! Journals that share syncs through the write-ahead log.
 
+mod behind;
 mod damage;
 mod format;
 
@@ -14,10 +15,9 @@ use imprint_raft::disk::{Disk, Offload, SimDisk, Space};
 use imprint_raft::journal::{
     Journal, JournalConfig, NewEntry, OpenError, StateLog, StoredEntry, group_dir,
 };
-use imprint_raft::seams::Entropy;
 
 use crate::journal_support::{
-    ManualOffload, admit_for, append, at, batch_for, blank, data, io_on, read_all, small,
+    Counter, ManualOffload, admit_for, append, at, batch_for, blank, data, io_on, read_all, small,
 };
 
 const GROUPS: u64 = 4;
@@ -28,15 +28,6 @@ const TIGHT: u64 = 20 << 10;
 const FIRST_FILE: u64 = 256 << 10;
 /// Enough for a log to grow.
 const MANY: u64 = 130;
-
-#[derive(Debug, Default)]
-struct Counter(AtomicU64);
-
-impl Entropy for Counter {
-    fn fill(&self, bytes: &mut [u8]) {
-        bytes.copy_from_slice(&self.0.fetch_add(1, Ordering::Relaxed).to_le_bytes());
-    }
-}
 
 struct Jobs(ManualOffload);
 
@@ -214,7 +205,7 @@ fn fail(disk: &SimDisk, failing: Call, extension: &'static str, error: io::Error
 
 /// The last five batches of each group are only in the write-ahead log.
 fn after_power_loss(disk: &SimDisk) -> Node {
-    let mut node = Node::sharing(disk, 32 << 10);
+    let mut node = Node::sharing(disk, 48 << 10);
     node.produce(1, 5).unwrap();
     node.flush_marks();
     disk.crash(0, Loss::DropAll);
@@ -402,18 +393,6 @@ fn a_size_of_zero_creates_no_log() {
 }
 
 #[test]
-fn a_group_that_writes_alone_returns_to_its_own_syncs() {
-    let disk = SimDisk::new();
-    let mut node = Node::sharing(&disk, ROOMY);
-    node.journals.truncate(1);
-    node.produce(1, 70).unwrap();
-    let [wal, _] = syncs(&disk);
-    node.produce(1, 3).unwrap();
-    assert_eq!(syncs(&disk)[0], wal);
-    node.assert_survives(&disk);
-}
-
-#[test]
 fn truncated_batches_do_not_come_back() {
     let disk = SimDisk::new();
     let mut node = Node::sharing(&disk, ROOMY);
@@ -521,11 +500,15 @@ fn a_power_loss_at_any_change_keeps_every_acknowledged_batch() {
 }
 
 #[test]
-fn a_failed_sync_is_final_and_loses_nothing() {
-    for extension in ["wal", "seg"] {
+fn a_failed_sync_or_deferred_write_is_final_and_loses_nothing() {
+    for (call, extension) in [
+        (Call::Sync, "wal"),
+        (Call::Sync, "seg"),
+        (Call::Write, "seg"),
+    ] {
         let disk = SimDisk::new();
         let mut node = Node::sharing(&disk, TIGHT);
-        fail(&disk, Call::Sync, extension, io::ErrorKind::Other);
+        fail(&disk, call, extension, io::ErrorKind::Other);
         assert_eq!(node.produce(1, 10), None);
         assert!(node.journals[0].io().has_failed());
         disk.set_fault(None);

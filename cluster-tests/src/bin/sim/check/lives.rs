@@ -27,7 +27,7 @@ pub struct Lives {
 fn changed_group(call: Call, path: &Path) -> Option<u64> {
     let changes = matches!(
         call,
-        Call::Create | Call::Write | Call::SetLen | Call::Rename | Call::Remove
+        Call::Create | Call::Write | Call::Reserve | Call::SetLen | Call::Rename | Call::Remove
     );
     group_of(path).filter(|_| changes)
 }

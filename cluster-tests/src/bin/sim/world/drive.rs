@@ -145,6 +145,9 @@ impl State {
         if matches!(call, Call::Open | Call::Stat | Call::Read) {
             return None;
         }
+        if call == Call::Reserve {
+            return self.full.then(|| io::ErrorKind::StorageFull.into());
+        }
         match self.fuse.take() {
             Some((0, on_halt)) => {
                 self.halted = true;
@@ -198,6 +201,7 @@ impl Drive {
         disk.set_fault(Some(Box::new(move |call, path| {
             hooked.lock().fault(call, path)
         })));
+        disk.honour_reservations(|path| group_of(path).is_some());
         let (observed, own) = (Arc::clone(&state), disk.clone());
         disk.observe_calls(move |call, path| {
             if let Some(job) = JobThread::current().filter(|job| job.may_pause()) {
@@ -290,7 +294,7 @@ impl Drive {
         self.disk.files().iter().filter(counts).map(len).sum()
     }
 
-    /// At zero, writes to a Raft group's files fail.
+    /// At zero, writes to a Raft group's files fail, unless their space is reserved.
     pub fn set_free_bytes(&self, free_bytes: u64) {
         self.state.lock().full = free_bytes == 0;
         self.disk.set_space(Space {

@@ -74,9 +74,9 @@ keys! {
     STORAGE_TAIL_CACHE_BYTES: u64 = "storage.tail_cache_bytes", size(64 * KIB, GIB), "4MiB",
         "Newest bytes of each partition kept in memory for followers and tailing readers.";
     STORAGE_TAIL_CACHE_TOTAL_BYTES: u64 = "storage.tail_cache_total_bytes", size(64 * KIB, 1024 * GIB), "256MiB",
-        "Memory for the tail caches of all partitions together; idle partitions are evicted first. Raised to storage.tail_cache_bytes if that is larger.";
+        "Memory for the tail caches of all partitions together, and for batches that their segments have yet to get; idle partitions are evicted first. Raised to storage.tail_cache_bytes if that is larger.";
     STORAGE_WAL_BYTES: u64 = "storage.wal_bytes", size(0, 256 * MIB), "16MiB",
-        "Size of the write-ahead log, through which small batches of different partitions share syncs. Unless this is set, the log grows up to 256 MiB once 64 or more partitions use it. Less than 16 KiB turns it off.";
+        "Size of the write-ahead log, through which all partitions share syncs. Unless this is set, the log grows up to 256 MiB once 64 or more partitions use it. Less than 16 KiB turns it off.";
     STORAGE_DISK_RESERVE: Option<u64> = "storage.disk_reserve", optional_size(0, 1024 * GIB), "",
         "Size of a reserve file that is released when the disk is full; 0 for none. Default: 1% of the disk, at most 256 MiB.";
     STORAGE_DISK_SOFT_FLOOR: Option<u64> = "storage.disk_soft_floor", optional_size(0, 16 * 1024 * GIB), "",

@@ -35,19 +35,14 @@ func (t *turn) writeWithJava(records int) figures {
 	t.watchdog.Reset(stepLimit)
 	java := t.java()
 	meter, cpu, syncs := t.volumes.meter(), t.cpu(), readSyncs()
+	mostThreads := t.countThreads()
 	f, write := figures{}, func() { java.run(t.cluster, t.verb, t.topic, records) }
 	if *probeWrites {
 		f.addPercentiles("probe: ", t.probe(t.topic, write))
 	} else {
 		write()
 	}
-	acknowledged, threads := meter().seconds, 0
-	// An idle thread lives on for ten seconds, so this is about the peak.
-	for _, pid := range t.pids {
-		tasks, err := os.ReadDir(fmt.Sprintf("/proc/%d/task", pid))
-		must(err)
-		threads = max(threads, len(tasks))
-	}
+	acknowledged, threads := meter().seconds, mostThreads()
 	t.awaitInSync()
 	t.volumes.each(volume.flush)
 	u, sentMB := meter(), megabytes(int64(records)*javaRecordBytes)
@@ -65,6 +60,26 @@ func (t *turn) writeWithJava(records int) figures {
 		cpuPerRecord:             (t.cpu() - cpu).Seconds() * 1e6 / float64(records),
 	})
 	return f
+}
+
+// countThreads samples the servers' threads until the function that it returns is called, which gives the most that one had.
+func (t *turn) countThreads() func() int {
+	result := make(chan int)
+	go func() {
+		for most := 0; ; {
+			for _, pid := range t.pids {
+				tasks, err := os.ReadDir(fmt.Sprintf("/proc/%d/task", pid))
+				must(err)
+				most = max(most, len(tasks))
+			}
+			select {
+			case result <- most:
+				return
+			case <-time.After(500 * time.Millisecond):
+			}
+		}
+	}()
+	return func() int { return <-result }
 }
 
 // restart stops all servers with the signal, mounts the volumes anew, and measures the start.

@@ -3,8 +3,8 @@
 //! Whoever has this handle cannot tell: a read includes those bytes, and a write, sync or truncation writes them first. Whoever opens
 //! the file by its path calls [`WriteBehind::flush`] before.
 //!
-//! Bytes are held only where disk space is reserved, if the file system can do that, so their write does not find the disk full. They count towards the budget of the
-//! tail caches.
+//! Bytes are held only where disk space is reserved, if the file system can do that. If their write finds the disk full all the same,
+//! they stay in memory. They count towards the budget of the tail caches.
 
 use std::io;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{DiskFile, FileId, Io};
+use super::{DiskFile, FileId, Io, is_no_space};
 
 #[derive(Debug)]
 pub(crate) struct WriteBehind {
@@ -120,9 +120,11 @@ impl WriteBehind {
         Ok(())
     }
 
-    /// As [`Self::flush`], for a job that nobody waits for. A failure ends the process, and the next start repeats the writes.
+    /// As [`Self::flush`], for a job that nobody waits for. Any failure but a full disk ends the process, and the next start repeats
+    /// the writes.
     pub fn flush_or_fail(&self, group: u64) {
         if let Err(error) = self.flush()
+            && !is_no_space(&error)
             && !self.io.has_failed()
         {
             self.io
@@ -208,13 +210,6 @@ impl DiskFile for WriteBehind {
     fn write_all_at(&self, parts: &[&[u8]], pos: u64) -> io::Result<()> {
         self.flush()?;
         self.file.write_all_at(parts, pos)
-    }
-
-    fn start_writeback(&self) {
-        // The sync that follows repeats a flush that has failed.
-        if self.flush().is_ok() {
-            self.file.start_writeback();
-        }
     }
 
     fn sync_data(&self) -> io::Result<()> {

@@ -90,7 +90,13 @@ impl Journal {
         if let Ok(_admission) = self.owner.admit(gate::Work::Log) {
             self.owner.begin_close();
             let plan = Work::Plan(Box::new(|journal| {
-                journal.owner.wal().checkpoint_group(journal.group)?;
+                match journal.owner.wal().checkpoint_group(journal.group) {
+                    // The write-ahead log keeps the batches, as after a kill.
+                    Err(error) if crate::disk::is_no_space(&error) && !journal.io.has_failed() => {
+                        return Ok(Vec::new());
+                    }
+                    checkpointed => checkpointed?,
+                }
                 journal.indexer().save_active(true);
                 Ok(journal.plan_close())
             }));

@@ -68,6 +68,12 @@ impl Journal {
             WalOutcome::Failed => Err(io::Error::other("the write-ahead log has failed")),
             WalOutcome::Declined => {
                 return Arc::clone(&self).io.run_on_segment_thread(move || {
+                    // The sync reports any other failure.
+                    if let Err(error) = file.flush()
+                        && self.io.space.may_pass(&error)
+                    {
+                        return self.wait_for_disk_space(Step::Write(run), &error);
+                    }
                     self.sync(run, &file);
                     self.continue_writer();
                 });

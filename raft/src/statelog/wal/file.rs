@@ -81,7 +81,7 @@ impl WalFile {
         self.free_range.end
     }
 
-    /// Lets the next append create the file again, if a full disk has put it out of use.
+    /// Lets the next append try the file again, if a full disk has put it out of use.
     pub fn retry_after_full_disk(&mut self) {
         if std::mem::take(&mut self.lacks_space) && !self.has_failed {
             self.needs_checkpoint = false;
@@ -175,25 +175,37 @@ impl WalFile {
         Ok(())
     }
 
-    /// Completes and syncs the segments that have writes in this file, then empties it and grows it to `bytes`. If the disk is full, the file is
-    /// cut back to its header and is out of use for now.
-    pub fn checkpoint(&mut self, io: &Io, bytes: u64, salt: u64) -> io::Result<()> {
-        let disk = io.disk.as_ref();
-        let segments = self
-            .unsynced_segments
-            .iter()
-            .filter_map(|((_, path), written)| {
-                // Prefer the writer's handle: it may hold bytes, reports a failed write, and follows a file that was moved.
-                let reopen = || disk.open(path.as_ref(), OpenMode::Write);
-                match written.upgrade().map_or_else(reopen, |file| Ok(file)) {
+    /// Completes and syncs the segments that have writes in this file, then empties it and grows it to `bytes`.
+    ///
+    /// A full disk puts the file out of use for now. If a segment lacks space, the file keeps its frames and this returns false. If
+    /// the file itself does, it is cut back to its header.
+    pub fn checkpoint(&mut self, io: &Io, bytes: u64, salt: u64) -> io::Result<bool> {
+        let mut is_full = false;
+        let complete = |((_, path), written): (&(u64, Arc<Path>), &Weak<WriteBehind>)| {
+            // Prefer the writer's handle: it may hold bytes, reports a failed write, and follows a file that was moved.
+            let Some(file) = written.upgrade() else {
+                return match io.disk.open(path, OpenMode::Write) {
                     // The segment was deleted by a trim, or with its replica.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => None,
                     file => Some(file),
-                }
-            });
+                };
+            };
+            let flushed = file.flush();
+            is_full = flushed.as_ref().is_err_and(is_no_space);
+            Some(flushed.map(|()| file.plain_file()))
+        };
+        let segments = self.unsynced_segments.iter().filter_map(complete);
         let written = self.free_range.start + self.saved_bytes;
-        if !Bug::CheckpointSkipsSegments.is_planted() {
-            sync_together(segments, per_step(self.unsynced_segments.len(), written))?;
+        if !Bug::CheckpointSkipsSegments.is_planted()
+            && let Err(error) =
+                sync_together(segments, per_step(self.unsynced_segments.len(), written))
+        {
+            // A write may be repeated, unlike a sync.
+            if !is_full {
+                return Err(error);
+            }
+            (self.needs_checkpoint, self.lacks_space) = (true, true);
+            return Ok(false);
         }
         if self.has_failed || io.has_failed() {
             return Err(io::Error::other("the disk has failed"));
@@ -212,7 +224,7 @@ impl WalFile {
             reset => reset?,
         }
         self.unsynced_segments.clear();
-        Ok(())
+        Ok(true)
     }
 
     fn reset(&mut self, io: &Io, bytes: u64, salt: u64) -> io::Result<()> {

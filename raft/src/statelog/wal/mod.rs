@@ -185,8 +185,13 @@ impl Wal {
             )
         };
         for (group, file) in unwritten {
-            self.io
-                .run_on_segment_thread(move || file.flush_or_fail(group));
+            let wal = Arc::clone(self);
+            self.io.run_on_segment_thread(move || {
+                file.flush_or_fail(group);
+                if file.holds_bytes() {
+                    wal.queue.lock().unwritten.entry(group).or_insert(file);
+                }
+            });
         }
         if has_become_idle {
             let wal = Arc::clone(self);
@@ -231,11 +236,13 @@ impl Wal {
         let is_due = |index: usize| is_due(&self.queue.lock().groups[index]);
         for index in (0..FILE_NAMES.len()).filter(|index| is_due(*index)) {
             let mut file = self.files[index].lock();
-            if is_due(index)
-                && let Err(error) = self.empty(index, &mut file)
-            {
-                self.fail(file, &error);
-                return Err(error);
+            if !is_due(index) {
+                continue;
+            }
+            let emptied = self.empty(index, &mut file);
+            if !emptied.inspect_err(|error| self.fail(file, error))? {
+                let what = "no disk space for the batches of the write-ahead log";
+                return Err(io::Error::new(io::ErrorKind::StorageFull, what));
             }
         }
         Ok(())
@@ -400,11 +407,14 @@ impl Wal {
         }
     }
 
-    fn empty(&self, index: usize, file: &mut WalFile) -> io::Result<()> {
+    /// Returns false if a segment lacks disk space.
+    fn empty(&self, index: usize, file: &mut WalFile) -> io::Result<bool> {
         let groups = self.queue.lock().groups[index].len();
         let bytes = self.next_size(file, groups);
         let before = file.len();
-        file.checkpoint(&self.io, bytes, self.settings().entropy.next_u64())?;
+        if !file.checkpoint(&self.io, bytes, self.settings().entropy.next_u64())? {
+            return Ok(false);
+        }
         self.queue.lock().groups[index].clear();
         if before > 0 && file.len() > before {
             tracing::info!(
@@ -412,7 +422,7 @@ impl Wal {
                 "a file of the write-ahead log has grown"
             );
         }
-        Ok(())
+        Ok(true)
     }
 
     /// The least size of a file after its checkpoint. A full one grows to at most twice its size, and a new one to its size before the start.

@@ -110,6 +110,37 @@ fn a_batch_without_reserved_space_is_not_acknowledged_on_a_full_disk() {
 }
 
 #[test]
+fn a_full_disk_that_ignores_reservations_delays_appends_and_loses_nothing() {
+    for gets_space in [false, true] {
+        let disk = SimDisk::new();
+        let mut node = Node::sharing(&disk, ROOMY);
+        node.produce(1, 1).unwrap();
+        let io = node.journals[0].io().clone();
+        io.space.attend();
+        disk.set_fault(Some(Box::new(|call, _| {
+            let needs_space = matches!(call, Call::Write | Call::Reserve);
+            needs_space.then(|| io::ErrorKind::QuotaExceeded.into())
+        })));
+        let index = node.acknowledged[1].len() as u64;
+        let outcome = append(&node.journals[1], vec![admit_for(1, 1, index, 3)]).unwrap();
+        node.jobs.run_all();
+        let closed = node.journals.pop().unwrap();
+        node.wait(closed.close()).unwrap();
+        drop(closed);
+        assert!(outcome.lock().is_none() && !io.has_failed());
+        disk.set_fault(None);
+        if gets_space {
+            io.space.retry();
+            node.jobs.run_all();
+            outcome.lock().take().unwrap().unwrap();
+            node.acknowledged[1] = read_all(&node.journals[1]);
+            node.truncate(0, 1).unwrap();
+        }
+        node.assert_survives(&disk);
+    }
+}
+
+#[test]
 fn a_journal_that_is_dropped_keeps_its_unwritten_tail_through_checkpoints() {
     let disk = SimDisk::new();
     let mut node = with_unwritten_tails(&disk);

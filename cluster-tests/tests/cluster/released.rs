@@ -283,7 +283,7 @@ async fn upgrade_while_mirroring(released: PathBuf, version: u32) {
     let address = &source.node(1).client;
     ok(
         &cluster,
-        &format!("mirror create main --imprint {address} --topics *"),
+        &format!("mirror create main --imprint {address} --topics far,Upgrade-*,Rollback-*"),
     );
     wait_state(&cluster, &["far"], "mirroring").await;
     let settings = [("segment_bytes", "64KiB"), ("compress_history", "true")];

@@ -1,4 +1,4 @@
-//! The gaps that the last release left.
+//! The gaps that the release of logical version 8 left.
 
 use imprint_cluster_tests::cluster::binary;
 use imprint_cluster_tests::fixture::transactions::store;
@@ -9,7 +9,7 @@ use crate::mirror::ok;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
-async fn the_gaps_of_the_last_release_read_the_same() {
+async fn the_gaps_of_version_8_read_the_same() {
     let mut cluster = lone_node(binary_in(VERSION_8)).await;
     let group = create(&cluster, "t", "").await;
     let mut producer = producer(&cluster, "id").await;

@@ -18,7 +18,7 @@ async fn a_rollback_to_version_7_with_writes_and_a_second_upgrade_serve_the_same
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
-async fn a_rollback_to_the_last_release_with_writes_and_a_second_upgrade_serve_the_same_records() {
+async fn a_rollback_to_version_8_with_writes_and_a_second_upgrade_serve_the_same_records() {
     take_turns(&binary_in(VERSION_8), "8").await;
 }
 

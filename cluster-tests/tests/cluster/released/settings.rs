@@ -12,13 +12,13 @@ use crate::mixed_versions::{TOPIC, restart_with};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
-async fn open_nodes_of_the_last_release_that_differ_upgrade_without_a_failed_write() {
+async fn open_nodes_of_version_8_that_differ_upgrade_without_a_failed_write() {
     upgrade(&[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
-async fn closed_nodes_of_the_last_release_that_differ_upgrade_without_a_failed_write() {
+async fn closed_nodes_of_version_8_that_differ_upgrade_without_a_failed_write() {
     let cluster = upgrade(&[REQUIRED]).await;
     says(&cluster, "cluster config get auth.required", 0, "true");
 }

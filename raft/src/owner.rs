@@ -187,9 +187,7 @@ impl ReplicaOwner {
         self: &Arc<Self>,
         move_files: impl FnOnce(&Io) -> io::Result<()> + Send + 'static,
     ) -> io::Result<()> {
-        let (group, owner) = (self.group, Arc::clone(self));
-        offloaded(&self.io, move || owner.wal().checkpoint_group(group)).await??;
-        self.record_synced(vec![Record::Dropped { group }]).await?;
+        self.drop_state().await?;
         let owner = Arc::clone(self);
         offloaded(&self.io, move || move_files(&owner.io)).await?
     }
@@ -197,15 +195,13 @@ impl ReplicaOwner {
     /// Deletes the replica: first its state, so that a partly deleted one never votes, then its directory. After a crash between
     /// the two, the next start quarantines the directory.
     pub async fn delete(self: &Arc<Self>, dir: PathBuf) -> io::Result<()> {
-        let group = self.group;
-        self.record_synced(vec![Record::Dropped { group }]).await?;
-        let owner = Arc::clone(self);
+        self.drop_state().await?;
+        let (group, owner) = (self.group, Arc::clone(self));
         let remove = move || {
             let disk = owner.io.disk.as_ref();
             if !disk.exists(&dir)? {
                 return Ok(());
             }
-            owner.wal().checkpoint_group(group)?;
             remove_files(disk, &dir.join(HISTORY_DIR))?;
             remove_files(disk, &dir)?;
             disk.remove_dir_all(&dir)?;
@@ -213,6 +209,16 @@ impl ReplicaOwner {
             disk.sync_dir(parent(&dir)?)
         };
         offloaded(&self.io, remove).await?
+    }
+
+    /// Takes the replica out of the write-ahead log, and then out of the state log. A full disk can refuse the first, and only a
+    /// replica that still has its state is tried again.
+    async fn drop_state(self: &Arc<Self>) -> io::Result<()> {
+        let (group, owner) = (self.group, Arc::clone(self));
+        if self.wal().has_writes_of(group) {
+            offloaded(&self.io, move || owner.wal().checkpoint_group(group)).await??;
+        }
+        self.record_synced(vec![Record::Dropped { group }]).await
     }
 }
 

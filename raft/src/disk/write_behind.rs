@@ -72,6 +72,19 @@ impl WriteBehind {
         self.io.tail_cache_budget.charge_unwritten(state.end - pos);
     }
 
+    /// Undoes the calls of [`Self::hold`] from `pos` on, unless their bytes are written already. Blocks.
+    pub fn forget_from(&self, pos: u64) {
+        let _no_flush = self.is_final.lock();
+        let mut state = self.state.lock();
+        while state.end > pos
+            && let Some(part) = state.held.pop()
+        {
+            let len = part.len() as u64;
+            state.end -= len;
+            self.io.tail_cache_budget.release_unwritten(len);
+        }
+    }
+
     /// Whether a flush and a reservation are due now that the file has `end` bytes. If so, the caller must call [`Self::reserve`].
     pub fn take_due(&self, end: u64) -> bool {
         let mut state = self.state.lock();

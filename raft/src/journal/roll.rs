@@ -110,9 +110,7 @@ impl Journal {
         let below = shape.first_needed_control();
         vec![
             Work::AppendToStateLog(vec![begin, Record::ControlsDropped { group, below }]),
-            Work::FileOp(Box::new(move |journal| {
-                journal.truncate_files(&gone, None, 0)
-            })),
+            Self::truncation(gone, None, 0),
             Work::AppendToStateLog(vec![Record::CutDone { group }]),
         ]
     }

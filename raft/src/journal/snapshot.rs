@@ -334,10 +334,9 @@ impl Journal {
         };
         let records = std::iter::once(begin).chain(cut.state_log_records(group));
         let records = records.chain(noted).collect();
-        let files = move |journal: &Self| journal.truncate_files(&gone, None, 0);
         vec![
             Work::AppendToStateLog(records),
-            Work::FileOp(Box::new(files)),
+            Self::truncation(gone, None, 0),
             Work::AppendToStateLog(vec![Record::CutDone { group }]),
         ]
     }

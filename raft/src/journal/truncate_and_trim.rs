@@ -192,10 +192,9 @@ impl Journal {
             cut,
             purged: None,
         };
-        let files = move |journal: &Self| journal.truncate_files(&gone, kept.as_ref(), len);
         Ok(vec![
             Work::AppendToStateLog(vec![begin]),
-            Work::FileOp(Box::new(files)),
+            Self::truncation(gone, kept, len),
             Work::AppendToStateLog(vec![Record::CutDone { group: self.group }]),
             // A truncated batch may have been all that kept the last segment.
             Work::Plan(Box::new(|journal| Ok(journal.plan_due_deletion()))),
@@ -203,13 +202,22 @@ impl Journal {
     }
 
     /// Deletes the segments in `gone`, newest first. Then truncates `kept` to `len` bytes and makes it the active segment.
-    pub(super) fn truncate_files(
+    pub(super) fn truncation(
+        gone: Vec<Arc<Segment>>,
+        kept: Option<Arc<Segment>>,
+        len: u64,
+    ) -> Work {
+        Work::AfterCheckpoint(Box::new(move |journal| {
+            journal.truncate_files(&gone, kept.as_ref(), len)
+        }))
+    }
+
+    fn truncate_files(
         &self,
         gone: &[Arc<Segment>],
         kept: Option<&Arc<Segment>>,
         len: u64,
     ) -> io::Result<()> {
-        self.owner.wal().checkpoint_group(self.group)?;
         for segment in gone.iter().rev() {
             self.remove_sidecars(segment)?;
             // A segment whose first batch is still queued may have no file yet.

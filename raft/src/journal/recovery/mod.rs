@@ -283,7 +283,8 @@ impl Journal {
         for work in self.plan_due_deletion() {
             let done = match work {
                 Work::AppendToStateLog(records) => self.owner.record_blocking(records),
-                Work::FileOp(act) => act(self),
+                // The write-ahead log has no writes of a journal that is being opened.
+                Work::FileOp(act) | Work::AfterCheckpoint(act) => act(self),
                 _ => Ok(()),
             };
             done.map_err(|source| OpenError::Io {

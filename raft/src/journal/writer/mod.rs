@@ -51,6 +51,8 @@ pub(super) enum Work {
     AppendToStateLog(Vec<Record>),
     /// Run a file operation.
     FileOp(FileOp),
+    /// Run one once the write-ahead log has no writes of this journal.
+    AfterCheckpoint(FileOp),
     /// Compute more work, which goes to the front of the queue.
     Plan(PlanFn),
     /// Call back once all earlier work is durable.
@@ -118,6 +120,7 @@ enum Step {
     },
     AppendToStateLog(Vec<Record>, Vec<Completion>),
     FileOp(FileOp),
+    AfterCheckpoint(FileOp),
     Plan(PlanFn),
     Complete(Vec<Completion>),
 }
@@ -187,6 +190,7 @@ impl JournalState {
                 Step::AppendToStateLog(records, finished)
             }
             Work::FileOp(act) => Step::FileOp(act),
+            Work::AfterCheckpoint(act) => Step::AfterCheckpoint(act),
             Work::Plan(plan) => Step::Plan(plan),
             Work::Complete(first) => {
                 Step::Complete(self.write_queue.merge_adjacent_work(vec![first], Some))
@@ -386,6 +390,13 @@ impl Journal {
                 }
             },
             Step::FileOp(act) => act(self),
+            Step::AfterCheckpoint(act) => match self.owner.wal().checkpoint_group(self.group) {
+                Err(error) if self.io.space.may_pass(&error) && !self.io.has_failed() => {
+                    self.wait_for_disk_space(Step::AfterCheckpoint(act), &error);
+                    return ControlFlow::Break(());
+                }
+                checkpointed => checkpointed.and_then(|()| act(self)),
+            },
             Step::Plan(plan) => {
                 plan(self).map(|more| self.inner.lock().write_queue.push_front(more))
             }

@@ -72,6 +72,8 @@ impl Journal {
                     if let Err(error) = file.flush()
                         && self.io.space.may_pass(&error)
                     {
+                        // The log has no copy, so nothing would keep them from being written after this journal's end.
+                        file.forget_from(run.pos);
                         return self.wait_for_disk_space(Step::Write(run), &error);
                     }
                     self.sync(run, &file);

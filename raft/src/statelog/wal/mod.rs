@@ -113,14 +113,22 @@ struct SyncQueue {
     job_running: bool,
     /// The Raft groups that have writes in each file. Nobody waits for a checkpoint to learn that.
     groups: [BTreeSet<u64>; 2],
-    /// Each Raft group's segment that may hold bytes in memory. This keeps those for a checkpoint, even if their journal is dropped.
-    unwritten: BTreeMap<u64, Arc<WriteBehind>>,
+    /// Each Raft group's segments that may hold bytes in memory. This keeps those for a checkpoint, even if their journal is dropped.
+    unwritten: BTreeMap<u64, Vec<Arc<WriteBehind>>>,
     /// The calls of [`Wal::tick`] since the last append.
     idle_ticks: u32,
     current_file: usize,
     is_version_8: bool,
     /// So many compressible frames are written without an attempt to compress them.
     frames_until_attempt: u32,
+}
+
+impl SyncQueue {
+    fn keep_unwritten(&mut self, group: u64, file: Arc<WriteBehind>) {
+        let files = self.unwritten.entry(group).or_default();
+        files.retain(|other| !Arc::ptr_eq(other, &file) && other.holds_bytes());
+        files.push(file);
+    }
 }
 
 impl Wal {
@@ -184,19 +192,25 @@ impl Wal {
                 queue.idle_ticks == IDLE_TICKS,
             )
         };
-        for (group, file) in unwritten {
+        for (group, files) in unwritten {
             let wal = Arc::clone(self);
             self.io.run_on_segment_thread(move || {
-                file.flush_or_fail(group);
-                if file.holds_bytes() {
-                    wal.queue.lock().unwritten.entry(group).or_insert(file);
+                for file in files {
+                    file.flush_or_fail(group);
+                    if file.holds_bytes() {
+                        wal.queue.lock().keep_unwritten(group, file);
+                    }
                 }
             });
         }
         if has_become_idle {
             let wal = Arc::clone(self);
-            // It reports a failure itself.
-            let job = move || drop(wal.checkpoint_if(|groups| !groups.is_empty()));
+            let job = move || {
+                // It reports any failure but a full disk itself.
+                if wal.checkpoint_if(|groups| !groups.is_empty()).is_err() {
+                    wal.queue.lock().idle_ticks = 0;
+                }
+            };
             self.io.offload.run(Box::new(job));
         }
         for mut file in self.files.iter().filter_map(Mutex::try_lock) {
@@ -220,15 +234,16 @@ impl Wal {
     pub fn checkpoint_group(&self, group: u64) -> io::Result<()> {
         self.checkpoint_if(|groups| groups.contains(&group))?;
         // A file that stays open keeps its disk space after a deletion.
-        let mut queue = self.queue.lock();
-        if queue
-            .unwritten
-            .get(&group)
-            .is_some_and(|file| !file.holds_bytes())
-        {
-            queue.unwritten.remove(&group);
+        if let Some(files) = self.queue.lock().unwritten.get_mut(&group) {
+            files.retain(|file| file.holds_bytes());
         }
         Ok(())
+    }
+
+    /// Whether [`Wal::checkpoint_group`] has anything to sync.
+    pub fn has_writes_of(&self, group: u64) -> bool {
+        let queue = self.queue.lock();
+        queue.groups.iter().any(|groups| groups.contains(&group))
     }
 
     /// `is_due` gets the Raft groups that have writes in a file.
@@ -376,7 +391,7 @@ impl Wal {
                     (queue.current_file, queue.idle_ticks) = (index, 0);
                     for write in writes {
                         queue.groups[index].insert(write.group);
-                        queue.unwritten.insert(write.group, Arc::clone(&write.file));
+                        queue.keep_unwritten(write.group, Arc::clone(&write.file));
                     }
                     return WalOutcome::Durable;
                 }

@@ -141,6 +141,49 @@ fn a_full_disk_that_ignores_reservations_delays_appends_and_loses_nothing() {
 }
 
 #[test]
+fn a_truncation_waits_for_the_space_that_its_checkpoint_needs() {
+    let disk = SimDisk::new();
+    let mut node = Node::sharing(&disk, ROOMY);
+    node.produce(1, 1).unwrap();
+    let journal = Arc::clone(&node.journals[0]);
+    journal.io().space.attend();
+    fill_disk(&disk);
+    node.acknowledged[0].pop();
+    let last = node.acknowledged[0].len() as u64 - 1;
+    let mut truncation = std::pin::pin!(journal.truncate_after(Some(last)));
+    for _ in 0..3 {
+        assert!(truncation.as_mut().now_or_never().is_none());
+        node.jobs.run_all();
+    }
+    disk.set_fault(None);
+    journal.io().space.retry();
+    node.wait(truncation).unwrap();
+    node.assert_survives(&disk);
+}
+
+#[test]
+fn a_batch_that_found_no_space_is_not_written_after_its_journal_has_given_it_up() {
+    let disk = SimDisk::new();
+    let mut node = Node::sharing(&disk, ROOMY);
+    node.produce(1, 1).unwrap();
+    let journal = Arc::clone(&node.journals[1]);
+    journal.io().space.attend();
+    disk.set_fault(Some(Box::new(|call, _| {
+        (call == Call::Write).then(|| io::ErrorKind::StorageFull.into())
+    })));
+    let index = node.acknowledged[1].len() as u64;
+    let outcome = append(&journal, vec![admit_for(1, 1, index, 3)]).unwrap();
+    node.jobs.run_all();
+    journal.stop_waiting();
+    node.jobs.run_all();
+    outcome.lock().take().unwrap().unwrap_err();
+    disk.set_fault(None);
+    // Its checkpoint writes all that the segments hold.
+    node.truncate(0, 1).unwrap();
+    node.assert_survives(&disk);
+}
+
+#[test]
 fn a_journal_that_is_dropped_keeps_its_unwritten_tail_through_checkpoints() {
     let disk = SimDisk::new();
     let mut node = with_unwritten_tails(&disk);

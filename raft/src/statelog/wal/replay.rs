@@ -241,7 +241,10 @@ fn replay_and_empty(io: &Io, dir: &Path, state: &NodeState, marks: &FileMarks) -
             io.space.with_reserve(disk, add)?;
             if !disk.is_file(&path)? {
                 tracing::warn!(path = %path.display(), "a file of the write-ahead log is missing");
-                continue;
+                // Health learns of a possible loss from the quarantine.
+                let create = || disk.open(&path, OpenMode::Truncate);
+                io.space.with_reserve(disk, create)?.sync_all()?;
+                disk.sync_dir(dir)?;
             }
             let aside = io.space.with_reserve(disk, || {
                 Quarantine::new(disk, data, io.clock.now_micros())

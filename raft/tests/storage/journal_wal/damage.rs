@@ -94,6 +94,8 @@ fn assert_reported(disk: &SimDisk, path: &Path, case: &str) {
     StateLog::open(crate::journal_support::sim_io(disk), &data().join("state")).unwrap();
     disk.crash(0, Loss::DropAll);
     assert!(has_suspects(disk), "{case}");
+    let is_set_aside = |file: &PathBuf| file.starts_with(data().join("quarantine"));
+    assert!(files(disk, "wal").iter().any(is_set_aside), "{case}");
     assert_eq!(verdict_on(disk, path), None, "{case}");
 }
 

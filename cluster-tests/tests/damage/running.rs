@@ -164,7 +164,10 @@ async fn a_node_that_stops_changes_nothing_in_another_directory_in_its_place() {
     let code = cluster.stop(victim);
     let said = cluster.log_since(victim, mark);
     assert_eq!(code, Some(EXIT_DISK), "{said}");
-    assert!(contents(&data) == before, "{said}");
+    let after = contents(&data);
+    let paths = before.keys().chain(after.keys());
+    let changed = Vec::from_iter(paths.filter(|path| before.get(*path) != after.get(*path)));
+    assert!(changed.is_empty(), "{changed:?}: {said}");
     fs::remove_dir_all(&data).expect("the copy");
     fs::rename(&own, &data).expect("the name is free");
     takes_part_again(cluster, victim, load, &topic).await;

@@ -300,9 +300,12 @@ impl Disk for WatchedDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let open = || self.inner.open(path, mode);
         let inner = match mode {
-            OpenMode::Read | OpenMode::Write | OpenMode::Direct => {
-                self.watch.track_lookup(path, open)?
-            }
+            OpenMode::Read => self.watch.track_lookup(path, open)?,
+            OpenMode::Write | OpenMode::Direct => self.watch.track_lookup(path, || {
+                // Checked afterwards, so that no file of another directory can get through in between.
+                let opened = open();
+                self.check_data_dir(path).and(opened)
+            })?,
             OpenMode::CreateNew | OpenMode::Truncate => {
                 self.track_mutation(path, "create", open)?
             }
@@ -567,6 +570,8 @@ mod tests {
         RealDisk.open(&file, OpenMode::CreateNew).expect("made");
         let other = home.join("other");
         let refused = [
+            disk.open(&file, OpenMode::Write).map(drop),
+            disk.open(&file, OpenMode::Direct).map(drop),
             disk.open(&file, OpenMode::Truncate).map(drop),
             disk.open(&other, OpenMode::CreateNew).map(drop),
             disk.create_dir_all(&other),

@@ -11,7 +11,7 @@ use crate::journal::integrity::damage::{BadRange, DamageKind, Sidecar};
 use crate::journal::quarantine::{Quarantine, QuarantineReason};
 use crate::journal::recovery::verdict::{TailVerdict, judge_tail};
 use crate::journal::scan::reader::{cut_short_batch, end_of_data};
-use crate::journal::scan::valid_prefix::{ScanDepth, ValidPrefix, walk_log};
+use crate::journal::scan::valid_prefix::{ScanDepth, ValidPrefix, end_of_corruption, walk_log};
 use crate::journal::segment::{FirstStamp, Segment};
 use crate::statelog::CleanStop;
 
@@ -76,9 +76,17 @@ impl Recovery<'_> {
                 }
                 Err(error) => return Err(error),
             };
+            let mut verdict = judge_tail(&walked, synced);
+            if let TailVerdict::Corrupt { to_offset } = &mut verdict
+                && walked.invalid_reason.is_some()
+                && self.offline_scan_depth != Some(ScanDepth::Headers)
+            {
+                let file = self.disk.open(&segment.path(), OpenMode::Read)?;
+                *to_offset = end_of_corruption(&*file, self.group, &walked, *to_offset)?;
+            }
             let found = TailSegment {
                 segment: Arc::clone(segment),
-                verdict: judge_tail(&walked, synced),
+                verdict,
                 valid_prefix: walked,
                 scanned_from,
                 read_error: unreadable,

@@ -49,7 +49,7 @@
 //! | ai | idempotent producers wrote, and the file `producers` is missing, unreadable, another Raft group's, or ends before the first entry | good: the table comes from a snapshot, or else from the whole retained log |
 //! | aj | the file `producers` is ahead of the log | good: the entries that it covers are committed, and are skipped when they arrive again |
 //! | ak | idempotent producers wrote, and the entries to replay are damaged | good, but their batches are refused until the journal is repaired and reopened |
-//! | al | `B`, `E >= S`, but `B` was written in full and changed later, or can't result from an unfinished write | as d: it may have been acknowledged before the synced offset was recorded |
+//! | al | `B`, `E >= S`, but `B` was written in full and changed later, or can't result from an unfinished write | as d: it may have been acknowledged before the synced offset was recorded; such a batch also extends an earlier corrupt range |
 //! | am | a foreign file has a segment's name: renamed, copied, empty inside another segment's range, put back after the log's end, another log's, a directory, a dangling link | quarantined, if names or digests reveal it or the journal doesn't open with it; the other rows then apply to any missing data |
 //! | an | the active segment is valid but has another batch in place of the last synced one: an older copy, or another log's | quarantined, as am; its offsets are then missing, and are fetched |
 //! | ao | a committed trim entry above the log start offset | the log start offset rises to it, durably |

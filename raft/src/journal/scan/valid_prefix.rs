@@ -7,7 +7,7 @@ use bytes::Bytes;
 use imprint_proto::batch::{BatchHeader, BatchPrefix, HEADER_LEN, StampedBatch, whole_frames};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::disk::{DiskFile, ReadAheadBuffer};
+use crate::disk::DiskFile;
 use crate::journal::index::SegmentIndex;
 use crate::journal::integrity::damage::{BadRange, DamageKind};
 use crate::journal::position_resolver::batch_index_at;
@@ -119,8 +119,9 @@ pub fn walk_segment(
             Ok(next) => next,
             Err(_) if reader.window.is_zero(walked.end_byte, file_len)? => break None,
             Err(found) => {
+                let place = (walked.end_byte, walked.next_offset);
                 walked.corrupted_after_write = check == ScanDepth::Full
-                    && is_corrupted_after_write(&mut reader.window, group, file_len, &walked)?;
+                    && is_corrupted_after_write(&mut reader, group, place)?;
                 break Some(found);
             }
         };
@@ -249,8 +250,45 @@ const HEADER_FIELDS_LEN: u64 = 52;
 /// sector boundaries.
 const TORN_WRITE_TRAILING_ZEROS: usize = 16;
 
-/// Whether the invalid bytes after the valid prefix are corruption, which may have hit an acknowledged batch, and not a torn
-/// write.
+/// The offset below which a corrupt segment may have lost acknowledged batches. That is `known`, unless later batches were corrupted
+/// after their write too: the recorded synced offset lags, so a crash leaves the last ones above it.
+pub fn end_of_corruption(
+    file: &dyn DiskFile,
+    group: u64,
+    walked: &ValidPrefix,
+    known: u64,
+) -> io::Result<u64> {
+    let stamp = walked.last.map_or(0, |last| last.timestamp_us);
+    let reader_at =
+        |(pos, offset)| SegmentReader::resume(file, group, pos, offset..u64::MAX, stamp);
+    let (mut reader, mut end) = (reader_at((walked.end_byte, walked.next_offset))?, known);
+    // After the last valid batch, only headers tell where the next one begins.
+    let mut follows_headers = false;
+    loop {
+        let place = (reader.position(), reader.next_offset().unwrap_or(end));
+        if follows_headers {
+            if reader.next_header()?.is_err() {
+                return Ok(end);
+            }
+        } else {
+            let Err(found) = reader.next_batch()? else {
+                continue;
+            };
+            if reader.skip_damage(found)?.to_offset.is_none() {
+                (reader, follows_headers) = (reader_at(place)?, true);
+            }
+        }
+        if place.1 >= end {
+            if !is_corrupted_after_write(&mut reader, group, place)? {
+                return Ok(end);
+            }
+            end = place.1.saturating_add(1);
+        }
+    }
+}
+
+/// Whether the invalid bytes at `pos`, where the batch of `offset` belongs, are corruption, which may have hit an acknowledged batch,
+/// and not a torn write.
 ///
 /// A batch's space holds zeros until it is written. A power loss leaves each sector either old or new, and a killed process
 /// leaves whole pages. So the bytes are corruption if:
@@ -260,12 +298,11 @@ const TORN_WRITE_TRAILING_ZEROS: usize = 16;
 ///
 /// A corrupt batch that contains runs of zeros may be mistaken for a torn write, but never the reverse.
 fn is_corrupted_after_write(
-    window: &mut ReadAheadBuffer<'_>,
+    reader: &mut SegmentReader<'_>,
     group: u64,
-    file_len: u64,
-    walked: &ValidPrefix,
+    (pos, offset): (u64, u64),
 ) -> io::Result<bool> {
-    let pos = walked.end_byte;
+    let (file_len, window) = (reader.file_len(), &mut reader.window);
     let front = window.get(pos, HEADER_LEN, HEADER_LEN)?;
     let Ok(header) = BatchHeader::decode(front) else {
         return Ok(false);
@@ -280,7 +317,7 @@ fn is_corrupted_after_write(
         return Ok(false);
     }
     // If either field matches, this was a batch of this log at this position.
-    let is_own = header.partition_id == group || header.base_offset == walked.next_offset;
+    let is_own = header.partition_id == group || header.base_offset == offset;
     let (len, has_length) = match BatchHeader::decode_checked(front) {
         Ok(header) => (header.batch_length.min(file_len - pos), true),
         Err(_) => (HEADER_FIELDS_LEN, false),

@@ -12,6 +12,7 @@ use imprint_raft::offline::repair::{Gap, Gaps, MarkerOutcome};
 
 use super::{beside, data, look, open, other, place, segments, write_identity, written};
 use crate::journal_support::draw::Draw;
+use crate::journal_support::recovery::{filled, last, one_segment};
 use crate::journal_support::{
     GROUP, append_ok, blank, group_dir, now, positions, read_all, sim_io,
 };
@@ -132,6 +133,36 @@ fn after_a_clean_stop_the_last_batchs_damaged_header_decides_neither_its_offsets
         assert_eq!(offsets(&give_up_all(&disk)), [span(&batch)], "byte {field}");
         let (stand_in, ..) = stored(&disk, &data()).pop().unwrap();
         assert_eq!(stand_in.len(), batch.len(), "byte {field}");
+    }
+}
+
+/// A crash leaves the recorded synced offset behind the last batches.
+#[test]
+fn all_damage_above_the_synced_offset_is_named_at_once() {
+    for (hits, ranges) in [
+        (&[2, 18][..], 2),
+        (&[2, 9, 17], 3),
+        (&[17, 18], 1),
+        (&[2, 16, 17, 18], 2),
+    ] {
+        let disk = SimDisk::new();
+        let storage = filled(&disk, one_segment());
+        let (before, path) = (read_all(&storage.journal), last(&storage.journal));
+        drop(storage);
+        disk.crash(0, Loss::DropAll);
+        write_identity(&disk, &data());
+        let batches = Vec::from_iter(before.iter().filter_map(batch_of));
+        let starts = positions(disk.contents(&path).unwrap());
+        for at in hits {
+            disk.rot(&path, starts[*at] + 310).unwrap();
+        }
+        assert_eq!(1 + plan(&disk).later_ranges, ranges, "{hits:?}");
+        let lost = offsets(&give_up_all(&disk));
+        assert_eq!(
+            Vec::from_iter(lost.iter().cloned().flatten()),
+            Vec::from_iter(hits.iter().flat_map(|at| span(batches[*at])))
+        );
+        assert_only_lost(&before, &entries(&disk, &data()), &lost);
     }
 }
 

@@ -3,6 +3,7 @@
 mod copies;
 mod cuts;
 mod markers;
+mod unknown_end;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -16,11 +16,17 @@ impl Health {
             by_nodes.entry(nodes).or_default().insert(group);
         }
         let waits = by_nodes.iter().map(|(nodes, groups)| {
+            let own = self.node.node_id();
+            let is_alone = nodes.contains(&own);
             let nodes = Vec::from_iter(nodes.iter().map(ToString::to_string)).join(",");
+            let until = match is_alone {
+                true => "has the only replica, so there is no leader until you".to_owned(),
+                false => format!(
+                    "elects no leader without node {nodes}, which may have the last copy: start, repair or upgrade that node, or"
+                ),
+            };
             format!(
-                "node {} may have lost acknowledged entries of {}, and elects no leader without node {nodes}, which may have the \
-                 last copy: start, repair or upgrade that node, or accept the loss with `imprint cluster elect-without {nodes}`",
-                self.node.node_id(),
+                "node {own} may have lost acknowledged entries of {}, and {until} accept the loss with `imprint cluster elect-without {nodes}`",
                 self.labels(groups)
             )
         });

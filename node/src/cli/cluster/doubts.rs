@@ -63,7 +63,7 @@ pub(super) async fn elect_without(
         let named = output::joined(groups.iter().take(MAX_NAMED).map(|it| &it.name), ", ");
         let (count, more) = (groups.len(), groups.get(MAX_NAMED).map_or("", |_| ", ..."));
         let question = format!(
-            "Elect leaders for {count} Raft group(s) ({named}{more}), and lose the acknowledged messages that only node {nodes} has?"
+            "Elect leaders for {count} Raft group(s) ({named}{more}), and lose the acknowledged messages that only node {nodes} has, or had?"
         );
         context.confirm(&question, yes)?;
         request.raft_groups = groups.iter().map(|group| group.raft_group).collect();
@@ -84,7 +84,7 @@ pub(super) async fn elect_without(
             "NAME" => group.name,
         };
         let verb = if dry_run { "would elect" } else { "now elect" };
-        format!("{listed}these {verb} a leader without node {nodes}\n")
+        format!("{listed}these {verb} a leader without waiting for node {nodes}\n")
     })
 }
 

@@ -7,6 +7,7 @@
 //!
 //! A voter that is down, or whose replica is closed, may have the last copy. The replica waits for it until an operator waives it.
 //! The same holds for a voter that has the longest log but does not get elected, such as one on a replaced volume.
+//! A lone voter whose log end is unknown waits for itself: the log that it had may be longer, and it would use those offsets again.
 //! Floor and waiver are in memory, and end when the replica closes.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,7 +86,7 @@ impl Election {
 /// A voter's answer.
 #[derive(Debug, Clone, Copy)]
 struct Log {
-    /// An earlier release does not say.
+    /// An earlier release does not say, and a lone voter may not know.
     end: Option<LogPos>,
     is_suspect: bool,
     /// It leads. This replica's own also counts a leader that it follows.
@@ -136,15 +137,17 @@ impl Groups {
         for (group, cause) in suspects {
             let mut logs = answers.remove(&group.id).unwrap_or_default();
             let own_end = group.journal.last().unwrap_or_default();
+            let mut voters = questions[&group.id].clone();
+            let awaits_itself = cause == Cause::UnknownEnd && group.is_lone_voter();
+            voters.extend(awaits_itself.then_some(self.node_id));
             let own = Log {
-                end: Some(own_end),
+                end: (!awaits_itself).then_some(own_end),
                 is_suspect: true,
                 has_leader: group.is_leader()
                     || group.vote_if_leader_healthy(group.replica).is_some(),
             };
             logs.insert(self.node_id, own);
             let had_vote = !group.is_ineligible(IneligibleReason::MayHaveLostEntries);
-            let mut voters = questions[&group.id].clone();
             let is_fenced = |log: &Log| {
                 log.end
                     .is_some_and(|end| is_fence_term(end.term, own_end.term))
@@ -224,6 +227,10 @@ impl Group {
         Vec::from_iter(nodes)
     }
 
+    fn is_lone_voter(&self) -> bool {
+        self.with_metrics(|m| m.membership_config.voter_ids().eq([self.replica]))
+    }
+
     /// Whether the nodes that count are a majority, for each set of voters. A joint configuration has two.
     fn majorities(&self, counts: impl Fn(NodeId) -> bool) -> Vec<bool> {
         let sets = self.with_metrics(|m| m.membership_config.get_joint_config().clone());
@@ -258,7 +265,7 @@ impl Group {
         let awaited = election.update(own_end, others, logs);
         if is_needed && !awaited.is_empty() {
             if awaited != awaited_before {
-                tracing::warn!(group = self.id, nodes = ?awaited, "a suspect replica waits for these nodes, which may have the last copy of entries");
+                tracing::warn!(group = self.id, nodes = ?awaited, "a suspect replica waits, since these nodes may have had the last copy of entries; see `imprint cluster health`");
             }
             election.awaited = awaited;
         }

@@ -29,7 +29,7 @@ const CATCH_UP: &str =
 
 const MAKE_READABLE: &str =
     "make a.wal and b.wal readable: the node does not start until it has replayed them";
-const REPLAY_INTACT: &str = "start the node: it replays the intact frames, and fetches the rest from other replicas; a partition without any may then need `imprint log repair --give-up`";
+const REPLAY_INTACT: &str = "start the node: it replays the intact frames, and fetches the rest from other replicas; a partition without any waits until you accept the loss, as `imprint cluster health` then says";
 const OTHERS_FIRST: &str =
     "if the disk is in doubt, let the other nodes elect their leaders before you start this one";
 

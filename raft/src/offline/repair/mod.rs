@@ -130,7 +130,9 @@ fn in_words(fix: &Fix) -> &'static str {
         Fix::MendStateLog => {
             "rewrite both copies from the valid records; what differs goes to quarantine"
         }
-        Fix::Recover(_) => "recover as the next start would; truncated bytes go to quarantine",
+        Fix::Recover(_) => {
+            "recover as the next start would: replay the write-ahead log, and move any torn tail to quarantine"
+        }
         Fix::Remove(_) => "remove",
         Fix::Digest(_) => "rebuild the digest from the verified segment",
         Fix::SetAside(_) => "move to quarantine",

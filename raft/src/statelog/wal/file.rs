@@ -284,7 +284,7 @@ fn per_step(segments: usize, bytes: u64) -> usize {
     (segments / steps).clamp(1, MAX_SYNCED_TOGETHER)
 }
 
-fn open_or_create(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+pub(super) fn open_or_create(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
     let file = match disk.is_file(path)? {
         true => disk.open(path, OpenMode::Write)?,
         false => disk.open(path, OpenMode::Truncate)?,

@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-use super::file::leave_empty;
+use super::file::{leave_empty, open_or_create};
 use super::header::{self, Condition};
 use super::scan::{Reach, scan};
 use super::{FILE_NAMES, MAX_SYNCED_TOGETHER, sync_together};
@@ -242,9 +242,8 @@ fn replay_and_empty(io: &Io, dir: &Path, state: &NodeState, marks: &FileMarks) -
             if !disk.is_file(&path)? {
                 tracing::warn!(path = %path.display(), "a file of the write-ahead log is missing");
                 // Health learns of a possible loss from the quarantine.
-                let create = || disk.open(&path, OpenMode::Truncate);
-                io.space.with_reserve(disk, create)?.sync_all()?;
-                disk.sync_dir(dir)?;
+                let create = || open_or_create(disk, &path)?.sync_all();
+                io.space.with_reserve(disk, create)?;
             }
             let aside = io.space.with_reserve(disk, || {
                 Quarantine::new(disk, data, io.clock.now_micros())

@@ -102,8 +102,6 @@ async fn two_erased_nodes_of_three_lead_back_to_three_replicas_with_all_records(
 
     // The steps of "Recover from a lost majority" in docs/membership.md.
     cluster.kill_all();
-    // That makes its replicas suspect, and the recovery's question covers what they may have lost.
-    std::fs::write(cluster.node(3).data_dir.join("suspect"), "").unwrap();
     let recover = format!("cluster recover {}", cluster.node(3).data_dir.display());
     assert!(run(&cluster, &format!("{recover} --dry-run")).contains("events/0"));
     let next = run(&cluster, &format!("{recover} --yes"));

@@ -447,6 +447,22 @@ fn al_a_batch_that_rots_before_its_mark_is_durable_is_no_torn_write() {
 }
 
 #[test]
+fn a_corrupt_range_reaches_the_last_batch_that_rots_above_the_mark() {
+    // The partition id, the base offset, a reserved byte, the payload.
+    for place in [0, 9, 60, 310] {
+        let disk = SimDisk::new();
+        let storage = filled(&disk, one_segment());
+        let (path, end) = (last(&storage.journal), storage.journal.next_offset());
+        let at = positions(disk.contents(&path).unwrap());
+        disk.rot(&path, at[17] + 310).unwrap();
+        disk.rot(&path, at[18] + place).unwrap();
+        let range = corrupt(reopen(&disk, storage));
+        let last_base = end - end / 19;
+        assert_eq!((range.from_byte, range.to_offset), (at[17], last_base + 1));
+    }
+}
+
+#[test]
 fn damage_on_a_real_disk_is_found_marked_and_mended() {
     let io = io_on(Arc::new(RealDisk), Arc::new(InlineOffload));
     let (ours, peers) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());

@@ -3,6 +3,7 @@
 use std::fs;
 
 use imprint_cluster_tests::cluster::{Cluster, binary};
+use imprint_cluster_tests::tamper::files_below;
 use imprint_corpus::eventually;
 
 use super::{create, lone_node, produce, wait_healthy, wait_read};
@@ -17,7 +18,7 @@ async fn an_only_replica_uses_no_offset_again_until_an_operator_accepts_the_loss
     fs::remove_file(cluster.node(1).data_dir.join("state/a.wal")).unwrap();
 
     let waits = async |cluster: &Cluster, groups: &str| {
-        let problem = format!("entries of {groups}, and has the only replica");
+        let problem = format!("entries of {groups}, and is the only voter");
         eventually!(
             &problem,
             cluster.imprint(&["cluster", "health"]),
@@ -28,6 +29,14 @@ async fn an_only_replica_uses_no_offset_again_until_an_operator_accepts_the_loss
     };
     cluster.start_node(1);
     waits(&cluster, "the controller, t/0").await;
+    eventually!(
+        "the quarantine keeps the file meanwhile",
+        files_below(&cluster.node(1).data_dir.join("quarantine")),
+        |files| files
+            .iter()
+            .any(|it| it.to_string_lossy().contains("-in-doubt-a.wal"))
+    )
+    .await;
     ok(&cluster, "cluster elect-without 1 --only 0 --yes");
     waits(&cluster, "t/0").await;
 

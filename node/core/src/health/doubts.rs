@@ -20,7 +20,7 @@ impl Health {
             let is_alone = nodes.contains(&own);
             let nodes = Vec::from_iter(nodes.iter().map(ToString::to_string)).join(",");
             let until = match is_alone {
-                true => "has the only replica, so there is no leader until you".to_owned(),
+                true => "is the only voter, so there is no leader until you".to_owned(),
                 false => format!(
                     "elects no leader without node {nodes}, which may have the last copy: start, repair or upgrade that node, or"
                 ),

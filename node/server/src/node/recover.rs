@@ -225,7 +225,7 @@ impl Recovery {
             .await?;
         self.settle().await?;
         self.rewind_groups().await?;
-        Survivor::abandon_waits(&self.io, dir)?;
+        Survivor::abandon_renewal(&self.io, dir)?;
         // The lost part of the controller's log may have given out producer ids.
         write(restored::FILE_NAME, &[])?;
         let storage_id = identity.storage_id.0;

@@ -139,7 +139,10 @@ impl Groups {
             let own_end = group.journal.last().unwrap_or_default();
             let mut voters = questions[&group.id].clone();
             let awaits_itself = cause == Cause::UnknownEnd && group.is_lone_voter();
-            voters.extend(awaits_itself.then_some(self.node_id));
+            if awaits_itself {
+                voters.push(self.node_id);
+                unproven.push(group.id);
+            }
             let own = Log {
                 end: (!awaits_itself).then_some(own_end),
                 is_suspect: true,

@@ -310,10 +310,9 @@ impl Survivor {
         io.disk.exists(&data_dir.join(crate::datadir::SUSPECT))
     }
 
-    /// Ends a volume replacement, which would wait for the lost voters, and trusts the suspect replicas, whose losses are accepted.
-    pub fn abandon_waits(io: &Io, data_dir: &Path) -> io::Result<()> {
+    /// Ends a volume replacement, which would wait for the lost voters.
+    pub fn abandon_renewal(io: &Io, data_dir: &Path) -> io::Result<()> {
         remove_if_there(io.disk.as_ref(), &VolumeReplacement::path(data_dir))?;
-        remove_if_there(io.disk.as_ref(), &data_dir.join(crate::datadir::SUSPECT))?;
         io.disk.sync_dir(data_dir)
     }
 }

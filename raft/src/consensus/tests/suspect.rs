@@ -300,7 +300,10 @@ async fn a_marker_that_cannot_be_read_makes_every_group_suspect() {
     cluster.restart(1, config, io_on(&disk)).await;
     replicas.insert(1, cluster.open_on(1, GROUP).await);
     assert!(has_marker(&disk));
-    // Alone it is most of its group.
+    // The marker may have recorded a lost write-ahead log.
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    assert!(!replicas[&1].is_leader());
+    waive(&cluster, &[1], 1).await;
     eventually!("it leads again", replicas[&1].is_leader()).await;
     eventually!("the marker is gone", !has_marker(&disk)).await;
 }

@@ -266,11 +266,17 @@ pub fn end_of_corruption(
     let mut follows_headers = false;
     loop {
         let place = (reader.position(), reader.next_offset().unwrap_or(end));
-        if follows_headers {
-            if reader.next_header()?.is_err() {
+        let is_last = follows_headers && reader.next_header()?.is_err();
+        if is_last {
+            // After a damaged length, this is the middle of a batch.
+            let header = BatchHeader::decode(reader.window.get(place.0, HEADER_LEN, 0)?);
+            let is_own = |it: BatchHeader| {
+                it.base_offset == place.1 || it.partition_id == group && group != 0
+            };
+            if !header.is_ok_and(is_own) {
                 return Ok(end);
             }
-        } else {
+        } else if !follows_headers {
             let Err(found) = reader.next_batch()? else {
                 continue;
             };
@@ -283,6 +289,9 @@ pub fn end_of_corruption(
                 return Ok(end);
             }
             end = place.1.saturating_add(1);
+        }
+        if is_last {
+            return Ok(end);
         }
     }
 }

@@ -24,8 +24,7 @@ const RESTORE: &str = "restore it from a copy of this directory; without one, re
 
 const NO_DIRECTORY: &str = "mount its disk, or move away whatever has this name: a running node then fetches the data from other replicas";
 
-const CATCH_UP: &str =
-    "nothing: it is removed once these Raft groups (all, if it can't be read) have caught up";
+const CATCH_UP: &str = "start the node: it is removed once these Raft groups (all, if it can't be read) have caught up; one without other voters may need `imprint cluster elect-without`";
 
 const MAKE_READABLE: &str =
     "make a.wal and b.wal readable: the node does not start until it has replayed them";

@@ -1,7 +1,7 @@
 //! The trailer of a frame, which tells damage in the log's last frame from a torn write.
 //!
 //! A power loss leaves each sector of a write either new or as it was. The trailer has a hash of each quarter of each of the frame's
-//! sectors. A sector that was never written differs in nearly all quarters; one that changed later differs in one or two.
+//! sectors. A sector that was never written differs in nearly all quarters, or is all zeros; one that changed later differs in one or two.
 
 use bytes::{Buf, BufMut};
 use xxhash_rust::xxh3::xxh3_64;
@@ -41,7 +41,11 @@ impl<'a> Trailer<'a> {
         parts.any(|(part, written)| {
             let differing = hash_pieces(part).into_iter().zip(written);
             let differing = differing.filter(|(found, written)| found != *written);
-            differing.count() >= PIECES_OF_UNWRITTEN_SECTOR.min(part.len())
+            let least = match part.iter().all(|byte| *byte == 0) {
+                true => 1,
+                false => PIECES_OF_UNWRITTEN_SECTOR.min(part.len()),
+            };
+            differing.count() >= least
         })
     }
 }
@@ -84,5 +88,14 @@ mod tests {
                 assert!(trailer.is_torn(&found), "{frame_pos}: {sector:?}");
             }
         }
+    }
+
+    #[test]
+    fn an_unwritten_sector_is_torn_although_most_of_it_was_to_be_zeros() {
+        let (mut frame, mut body) = (vec![0; 1100], Vec::new());
+        frame[600..610].fill(7);
+        Trailer::encode(&frame, 4096, &mut body);
+        let trailer = Trailer::decode(&body, 4096 + 1100).unwrap();
+        assert!(trailer.is_torn(&[0; 1100]) && !trailer.is_torn(&frame));
     }
 }

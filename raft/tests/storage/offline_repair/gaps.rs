@@ -12,9 +12,9 @@ use imprint_raft::offline::repair::{Gap, Gaps, MarkerOutcome};
 
 use super::{beside, data, look, open, other, place, segments, write_identity, written};
 use crate::journal_support::draw::Draw;
-use crate::journal_support::recovery::{filled, last, one_segment};
+use crate::journal_support::recovery::filled;
 use crate::journal_support::{
-    GROUP, append_ok, blank, group_dir, now, positions, read_all, sim_io,
+    GROUP, append_ok, blank, group_dir, last, now, one_segment, positions, read_all, sim_io,
 };
 use crate::journal_transactions::{abort, commit, message, write};
 

@@ -28,6 +28,8 @@ struct Seen {
     committed: BTreeMap<u32, u64>,
     /// When each member was last answered.
     answered: BTreeMap<String, Instant>,
+    /// Until then members read slowly, so that each fault finds messages left.
+    faults_are_over: bool,
 }
 
 /// Calls any node until one answers, as a client would.
@@ -218,8 +220,9 @@ impl Member {
 
     async fn read(&mut self, partition: u32) {
         let from = self.reads[&partition];
+        let hurries = self.seen.lock().expect("sound").faults_are_over;
         let options = PollOptions {
-            max_bytes: 1_000,
+            max_bytes: if hurries { 10_000 } else { 1_000 },
             ..PollOptions::default()
         };
         let polled = self
@@ -394,11 +397,12 @@ async fn a_group_reads_on_whoever_dies() {
             "{partition:?}, {known:?} was acknowledged"
         );
     }
-    eventually!("everything is read", {
-        let seen = seen.lock().expect("sound");
-        seen.committed.len() == PARTITIONS as usize
-            && seen.committed.values().all(|next| *next == MESSAGES)
-    })
+    seen.lock().expect("sound").faults_are_over = true;
+    eventually!(
+        "everything is read",
+        Vec::from_iter(seen.lock().expect("sound").committed.values().copied()),
+        |committed| *committed == [MESSAGES; PARTITIONS as usize]
+    )
     .await;
     wait_shared(&cluster, &seen, 2).await;
     eventually!(

@@ -36,6 +36,8 @@ const OBSERVE_EVERY: Millis = 20;
 const LEADER_WITHIN: Millis = 2000;
 const WRITE_WITHIN: Millis = 3000;
 const CAUGHT_UP_WITHIN: Millis = 30_000;
+/// From the last upload.
+const EVICTED_WITHIN: Millis = 10_000;
 /// For everything that has no bound of its own.
 const PATIENCE: Millis = 30_000;
 
@@ -476,7 +478,10 @@ impl Scenario {
 
     fn wait_for_history(&mut self) {
         let began = now();
-        self.wait(HistorySettles, began + PATIENCE, manifests::unmet_history);
+        self.wait(HistorySettles, began + PATIENCE, manifests::unmet_manifests);
+        // A replica drops a file only after a proof of ownership that has begun since its upload.
+        let deadline = (began + PATIENCE).max(now() + EVICTED_WITHIN);
+        self.wait(HistorySettles, deadline, manifests::unmet_history);
         note!("history has settled after {} ms", now() - began);
     }
 

@@ -296,7 +296,7 @@ impl History {
         Some(format!("{host} lacks {missing}"))
     }
 
-    fn unmet(&self, world: &World, log: &Log) -> Option<String> {
+    fn unmet_manifest(&self, world: &World, log: &Log) -> Option<String> {
         let (id, newest) = (log.partition.id, &self.newest);
         let start = replicas(world, id).values().next()?.journal().log_start();
         if newest.pending.is_some() || newest.end().max(start) < log.end() {
@@ -312,6 +312,14 @@ impl History {
         } else if let Some(offset) = log.records().first_leftover(start) {
             return Some(format!("offset {offset} is still there"));
         }
+        None
+    }
+
+    fn unmet(&self, world: &World, log: &Log) -> Option<String> {
+        if let Some(unmet) = self.unmet_manifest(world, log) {
+            return Some(unmet);
+        }
+        let (id, newest) = (log.partition.id, &self.newest);
         replicas(world, id).iter().find_map(|(host, replica)| {
             let journal = replica.journal();
             if let Some(row) = replica
@@ -362,10 +370,19 @@ impl History {
     }
 }
 
-/// Without writes, everything is adopted, and then compacted or uploaded. Each replica has exactly the files that are not uploaded.
+/// Without writes, everything is adopted, and then compacted or uploaded.
+pub fn unmet_manifests(world: &World, model: &Model) -> Option<String> {
+    first_unmet(model, |history, log| history.unmet_manifest(world, log))
+}
+
+/// Each replica then has exactly the files that are not uploaded.
 pub fn unmet_history(world: &World, model: &Model) -> Option<String> {
+    first_unmet(model, |history, log| history.unmet(world, log))
+}
+
+fn first_unmet(model: &Model, unmet: impl Fn(&History, &Log) -> Option<String>) -> Option<String> {
     model.histories.iter().find_map(|(id, history)| {
         let log = &model.logs[id];
-        Some(format!("{}: {}", log.partition, history.unmet(world, log)?))
+        Some(format!("{}: {}", log.partition, unmet(history, log)?))
     })
 }

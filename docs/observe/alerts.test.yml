@@ -337,22 +337,74 @@ tests:
               runbook_url: docs/monitoring.md#client-alerts
       - {alertname: ImprintOverloaded, eval_time: 20m}
 
-  - name: lag lasts through a change of coordinator
+  - name: lag lasts through a change of coordinator and a crash, and a group that ran once pages nobody
     interval: 1m
     input_series:
-      - {series: 'imprint_group_lag_seconds{job="imprint", instance="a", group="g", topic="t", partition="0"}', values: 700x4 stale}
-      - {series: 'imprint_group_lag_seconds{job="imprint", instance="b", group="g", topic="t", partition="0"}', values: _x5 700x5 0}
-      - {series: 'imprint_group_lag_seconds{job="imprint", instance="a", group="h", topic="t", partition="0"}', values: 500x11}
+      - {series: 'imprint_group_lag_seconds{job="imprint", instance="a", group="g", topic="t", partition="0"}', values: 0x19 700x4 stale}
+      - {series: 'imprint_group_lag_seconds{job="imprint", instance="b", group="g", topic="t", partition="0"}', values: _x25 700x5 0}
+      - {series: 'imprint_group_idle_seconds{job="imprint", instance="a", group="g"}', values: 0x10 60+60x13 stale}
+      - {series: 'imprint_group_lag_seconds{job="imprint", instance="a", group="h", topic="t", partition="0"}', values: 500x31}
+      - {series: 'imprint_group_idle_seconds{job="imprint", instance="a", group="h"}', values: 0x31}
+      - {series: 'imprint_group_lag_seconds{job="imprint", instance="a", group="once", topic="t", partition="0"}', values: 0+60x31}
+      - {series: 'imprint_group_idle_seconds{job="imprint", instance="a", group="once"}', values: 0+60x31}
     alert_rule_test:
-      - {alertname: ImprintConsumerGroupLagging, eval_time: 9m}
+      - {alertname: ImprintConsumerGroupLagging, eval_time: 29m}
       - alertname: ImprintConsumerGroupLagging
-        eval_time: 10m
+        eval_time: 30m
         exp_alerts:
           - exp_labels: {severity: warning, job: imprint, group: g, topic: t}
             exp_annotations:
               summary: "Group g is over ten minutes behind in t."
               runbook_url: docs/monitoring.md#client-alerts
-      - {alertname: ImprintConsumerGroupLagging, eval_time: 11m}
+      - {alertname: ImprintConsumerGroupLagging, eval_time: 31m}
+
+  - name: a tenant fills up
+    interval: 1m
+    input_series:
+      - {series: 'imprint_tenant_bytes{job="imprint", instance="a", tenant="t."}', values: 79 80x9}
+      - {series: 'imprint_tenant_max_bytes{job="imprint", instance="a", tenant="t."}', values: 100x10}
+      - {series: 'imprint_tenant_full{job="imprint", instance="a", tenant="t."}', values: 0x7 1x2}
+    alert_rule_test:
+      - {alertname: ImprintTenantNearlyFull, eval_time: 5m}
+      - alertname: ImprintTenantNearlyFull
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, tenant: t.}
+            exp_annotations:
+              summary: "Tenant t. uses 80% of its max_bytes."
+              runbook_url: docs/monitoring.md#client-alerts
+      - {alertname: ImprintTenantFull, eval_time: 8m}
+      - alertname: ImprintTenantFull
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, tenant: t.}
+            exp_annotations:
+              summary: "Tenant t. is full, and takes no writes."
+              runbook_url: docs/monitoring.md#client-alerts
+
+  - name: an erasure and a quarantine wait for an operator
+    interval: 1m
+    input_series:
+      - {series: 'imprint_findings{job="imprint", instance="a", code="erasure-stuck"}', values: 1x10}
+      - {series: 'imprint_findings{job="imprint", instance="b", code="quarantine-kept"}', values: 1x10}
+      - {series: 'imprint_findings{job="imprint", instance="c", code="cpu-starved"}', values: 1x10}
+    alert_rule_test:
+      - {alertname: ImprintErasureStuck, eval_time: 9m}
+      - alertname: ImprintErasureStuck
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint}
+            exp_annotations:
+              summary: "An erasure in imprint cannot finish."
+              runbook_url: docs/monitoring.md#compaction-alerts
+      - {alertname: ImprintQuarantineHasMessages, eval_time: 4m}
+      - alertname: ImprintQuarantineHasMessages
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, instance: b}
+            exp_annotations:
+              summary: "The quarantine of b may have the last copy of messages."
+              runbook_url: docs/monitoring.md#replication-alerts
 
   - name: a queue stalls, unlike a busy, a delayed and an idle one
     interval: 1m

@@ -108,6 +108,14 @@ groups:
           summary: "{{ $labels.instance }} has a damaged or stopped replica that is not repaired."
           runbook_url: docs/monitoring.md#replication-alerts
 
+      - alert: ImprintQuarantineHasMessages
+        expr: max by (job, instance) (imprint_findings{code=~"quarantine-lost|quarantine-kept"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The quarantine of {{ $labels.instance }} may have the last copy of messages."
+          runbook_url: docs/monitoring.md#replication-alerts
+
   - name: imprint-disk
     rules:
       - alert: ImprintDiskFillingUp
@@ -173,7 +181,9 @@ groups:
           runbook_url: docs/monitoring.md#client-alerts
 
       - alert: ImprintConsumerGroupLagging
-        expr: max by (job, group, topic) (imprint_group_lag_seconds) > 600
+        expr: >-
+          max by (job, group, topic) (imprint_group_lag_seconds) > 600
+          and on (job, group) count_over_time((min by (job, group) (imprint_group_idle_seconds) < 300)[1d:5m]) >= 3
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -221,6 +231,22 @@ groups:
           summary: "A transaction on {{ $labels.instance }} has outlived the longest timeout."
           runbook_url: docs/monitoring.md#client-alerts
 
+      - alert: ImprintTenantNearlyFull
+        expr: max by (job, tenant) (imprint_tenant_bytes / imprint_tenant_max_bytes) >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Tenant {{ $labels.tenant }} uses {{ $value | humanizePercentage }} of its max_bytes."
+          runbook_url: docs/monitoring.md#client-alerts
+
+      - alert: ImprintTenantFull
+        expr: max by (job, tenant) (imprint_tenant_full) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Tenant {{ $labels.tenant }} is full, and takes no writes."
+          runbook_url: docs/monitoring.md#client-alerts
+
   - name: imprint-clock
     rules:
       - alert: ImprintClockSkew
@@ -254,6 +280,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Compaction of {{ $labels.topic }} partition {{ $labels.partition }} keeps failing."
+          runbook_url: docs/monitoring.md#compaction-alerts
+
+      - alert: ImprintErasureStuck
+        expr: max by (job) (imprint_findings{code="erasure-stuck"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "An erasure in {{ $labels.job }} cannot finish."
           runbook_url: docs/monitoring.md#compaction-alerts
 
   - name: imprint-tiering

@@ -81,7 +81,12 @@ export interface Details {
   latency_bounds: number[];
 }
 
-export type Report = { problems: string[]; warnings: string[] };
+export interface Finding extends Record<"code" | "text" | "remedy", string> {
+  severity: "problem" | "warning" | "risk";
+  more: number;
+}
+
+export type Report = { problems: string[]; findings: Finding[] };
 
 /** Numbers of partitions. Null if a live node did not reply. */
 export type Health = { leaderless: number; under_replicated: number } | null;

@@ -334,6 +334,6 @@ impl<'a, S: Sites> Move<'a, S> {
 
 /// For the `ignore` of a failover whose operator accepts every loss that it names.
 pub fn all_failover_findings() -> Vec<String> {
-    let codes = imprint_node_core::mirrors::findings::Code::ignorable(v1::SwitchStep::Failover);
+    let codes = imprint_node_base::finding::Code::ignorable(v1::SwitchStep::Failover);
     codes.into_iter().map(str::to_owned).collect()
 }

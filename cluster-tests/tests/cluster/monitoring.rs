@@ -292,6 +292,7 @@ async fn the_rules_and_the_dashboard_work_on_a_real_scrape() {
         "user create prometheus --no-password",
         "acl grant prometheus describe --cluster",
         "topic create t",
+        "tenant set jobs --max-bytes 1GiB",
         "topic create table --partitions 3 --set cleanup_policy=compact",
         "group seek g t --to start --yes",
         "topic create jobs",

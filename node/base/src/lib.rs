@@ -10,6 +10,7 @@ pub mod clients;
 pub mod config;
 pub mod failure;
 pub mod file_limit;
+pub mod finding;
 pub mod logging;
 pub mod metrics;
 pub mod object_stores;

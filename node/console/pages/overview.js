@@ -108,12 +108,15 @@ function verdict({ data, error }) {
  * @param {Report} health
  * @param {Details} details
  */
-function attention({ problems, warnings }, { moves, joining }) {
+function attention({ findings }, { moves, joining }) {
   const notes = joining.map((id) => `node ${id} was added and has not started yet`);
   if (moves) notes.push(`${plural(moves, "partition")} moving: see \`imprint cluster moves\``);
-  const items = Object.entries({ bad: problems, warning: warnings, info: notes }).flatMap(([tone, texts]) =>
-    texts.map((text) => h(`li.${tone}`, {}, sentence(text))),
-  );
+  const problemsFirst = findings.toSorted((one, other) => one.severity.localeCompare(other.severity));
+  const items = problemsFirst.map(({ severity, text, more, ...one }) => {
+    const line = sentence(more ? `${text} (and ${integer(more)} more)` : text);
+    return h(`li.${severity === "problem" ? "bad" : "warning"}`, { title: one.remedy }, line, " ", code(one.code));
+  });
+  items.push(...notes.map((text) => h("li.info", {}, sentence(text))));
   const more = items.splice(MAX_FINDINGS).length;
   const footer = more > 0 && h("footer", {}, `and ${more} more: see `, code("imprint cluster health"));
   return items.length > 0 && card("Needs attention", null, h("ul.findings", {}, items), footer);

@@ -7,6 +7,7 @@ mod unconfirmed;
 
 pub(crate) use deletion_log::Deletion;
 
+use imprint_node_base::finding::Finding;
 use imprint_proto::ids::GroupId;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -63,7 +64,7 @@ pub(crate) struct Board {
     /// Why the last attempt failed, until one succeeds. Work for the whole cluster has the controller's id.
     failures: Mutex<BTreeMap<(GroupId, Work), String>>,
     /// Why promoted mirrors keep more than their limits on a low disk, as of the last look.
-    pub excess: Mutex<Vec<String>>,
+    pub excess: Mutex<Vec<Finding>>,
     pub unconfirmed: unconfirmed::Unconfirmed,
     pub deleted: deletion_log::DeletionLog,
     pub quarantine: quarantine::KeptEntries,

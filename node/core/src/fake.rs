@@ -200,7 +200,7 @@ impl Peers for FakeNode {
 
     fn set_slow_disk(&self, _is_slow: bool) {}
 
-    fn slow_links(&self) -> Vec<String> {
+    fn slow_links(&self) -> Vec<(NodeId, String)> {
         Vec::new()
     }
 }

@@ -2,7 +2,7 @@
 
 pub(super) mod capacity;
 mod doubts;
-mod mirrors;
+mod findings;
 mod queues;
 mod tiering;
 
@@ -10,12 +10,11 @@ pub(super) use tiering::upload_problem;
 
 use super::{CONTROLLER, CoreParts, control::Control, disk_guard::DiskGuard, local::LocalNode};
 use imprint_node_base::{
-    config::keys,
-    support::list,
+    finding::{self, Finding, Severity},
     tls::{NodeTls, expired_certificate},
 };
 use imprint_node_state::{
-    backend::{DamagedRange, Replica},
+    backend::Replica,
     cluster_time::ClusterClock,
     consumer_groups::Shards,
     controller::{ControllerState, PartitionRecord},
@@ -25,19 +24,11 @@ use imprint_proto::{
     ids::{GroupId, NodeId},
     v1,
 };
-use imprint_raft::{consensus::history::HistoryStatus, rpc::Sickness, seams::Clock};
+use imprint_raft::{consensus::history::HistoryStatus, seams::Clock};
 use std::sync::{
     Arc, OnceLock,
     atomic::{AtomicBool, Ordering},
 };
-
-/// Problems that one answer lists.
-const MAX_PROBLEMS: usize = 100;
-
-fn join(ranges: &[DamagedRange]) -> String {
-    let ranges: Vec<String> = ranges.iter().map(ToString::to_string).collect();
-    ranges.join("; ")
-}
 
 pub(super) const LOST_HISTORY_REMEDY: &str =
     "restore it with `imprint log repair --from`, or see `imprint topic give-up`";
@@ -75,6 +66,8 @@ pub struct Health {
     founders: usize,
     /// Set once, when every local replica was opened or found to need repair.
     has_opened: AtomicBool,
+    /// What `core::stalls` found last.
+    pub(crate) stalls: parking_lot::Mutex<Vec<Finding>>,
     /// Set before the node serves.
     pub tls: OnceLock<NodeTls>,
 }
@@ -97,6 +90,7 @@ impl Health {
             shards: Arc::clone(&parts.shards),
             founders: parts.founders,
             has_opened: AtomicBool::new(false),
+            stalls: parking_lot::Mutex::default(),
             tls: OnceLock::new(),
         })
     }
@@ -123,7 +117,7 @@ impl Health {
             .or_else(leaderless)
             .or_else(|| self.closed_here())
             .or_else(|| self.disks.disk_trouble());
-        let controller = self.node.replica(CONTROLLER);
+        let (controller, findings) = (self.node.replica(CONTROLLER), self.problems());
         let own_topics = || state.topics.values().filter(|topic| !topic.is_internal());
         v1::GetStatusResponse {
             cluster_id: self
@@ -162,7 +156,8 @@ impl Health {
             ready: not_ready.is_none(),
             node_ready,
             not_ready_reason: not_ready.unwrap_or_default(),
-            problems: self.problems(),
+            problems: finding::sentences(&findings, Severity::Problem),
+            findings,
         }
     }
 
@@ -197,136 +192,6 @@ impl Health {
                     .leader()
                     .is_none_or(|leader| !self.node.reaches(leader))
             })
-    }
-
-    /// What an operator should know of this node though the cluster works.
-    pub(super) fn problems(&self) -> Vec<String> {
-        let down = self.node.replicas.down();
-        let mut problems = self.possible_losses();
-        problems.extend(down.iter().map(|down| {
-            let mut why = join(&down.damage);
-            if !why.is_empty() {
-                why.push_str("; ");
-            }
-            format!("{} is closed: {why}{}", self.named(down.group), down.state)
-        }));
-        let state = self.node.controller();
-        problems.extend(self.clock.iter().flat_map(|clock| clock.problems()));
-        problems.extend(
-            state
-                .nodes
-                .keys()
-                .filter_map(|node| self.link_problem(*node)),
-        );
-        problems.extend(state.unfinished_restores());
-        if self.node.settings.get(keys::STORAGE_PAUSE_CLEANUP) {
-            problems.push(format!(
-                "node {} has storage.pause_cleanup, so retention and compaction free no disk space",
-                self.node.node_id()
-            ));
-        }
-        let (unconfirmed, own) = (&self.node.duties.unconfirmed, self.node.node_id());
-        problems.extend(unconfirmed.problem(own.0, |group| self.node.label(group)));
-        problems.extend(self.node.duties.excess.lock().iter().cloned());
-        problems.extend(self.tiering_problem());
-        problems.extend(self.compaction_problem());
-        problems.extend(self.compression_problem());
-        problems.extend(self.node.duties.erasures.problems());
-        problems.extend(self.mirror_problems());
-        let renewals = state.volumes.renewals().keys();
-        let awaited = renewals.filter(|node| state.volumes.is_awaited(**node));
-        problems.extend(awaited.map(|node| {
-            format!("node {node}'s volume was retired: waiting for it to start on an empty data directory")
-        }));
-        for (group, replica) in self.node.open_replicas() {
-            if replica.has_stopped() {
-                problems.push(format!(
-                    "{} has stopped: see the node's log",
-                    self.named(group)
-                ));
-            }
-            if let Some(hang) = self.node.replicas.hanging_call(group) {
-                problems.push(format!("{} {hang}", self.named(group)));
-            }
-            if let Some(base) = replica.disputed().first() {
-                problems.push(format!(
-                    "{} differs from the other replicas from offset {base} on, and no majority agrees: run imprint verify",
-                    self.named(group)
-                ));
-            }
-            if let Some(problem) = replica
-                .history()
-                .and_then(|at| history_problem(&at.status()))
-            {
-                problems.push(format!("{} {problem}", self.named(group)));
-            }
-            let failed = replica
-                .history()
-                .map(|at| at.local_journal().failed_checks());
-            if let Some(all @ [(path, error), ..]) = failed.as_deref() {
-                let (replica, count, path) = (self.named(group), all.len(), path.display());
-                problems.push(format!(
-                    "{replica} can't check {count} file(s), which may be damaged; the first is {path}: {error}"
-                ));
-            }
-            let (damage, unrepaired) = (replica.damage(), replica.unrepaired());
-            if damage.is_empty() {
-                if !unrepaired.is_empty() {
-                    let replica = self.named(group);
-                    problems.push(format!("{replica} can't catch up: {unrepaired}"));
-                }
-                continue;
-            }
-            let state = match unrepaired {
-                none if none.is_empty() => "being repaired".to_owned(),
-                reason => format!("not repaired yet: {reason}"),
-            };
-            let (replica, ranges) = (self.named(group), join(&damage));
-            problems.push(format!("{replica} is damaged: {ranges}; {state}"));
-        }
-        problems.extend(self.capacity_problems());
-        problems.extend(self.connection_share_problem());
-        problems.extend(self.node.peers.slow_links());
-        list::cut(
-            &mut problems,
-            MAX_PROBLEMS,
-            &format!("problem(s) of node {own}"),
-        );
-        problems
-    }
-
-    fn connection_share_problem(&self) -> Option<String> {
-        let connections = &self.node.access.connections;
-        let (holder, count) = connections.largest()?;
-        (count >= connections.share()).then(|| {
-            format!(
-                "node {} refuses further connections of {holder}, which has {count}: close idle clients, or raise limits.max_connections",
-                self.node.node_id()
-            )
-        })
-    }
-
-    /// No problem, since an operator sets these limits to refuse somebody.
-    pub(crate) fn connection_limit_warning(&self) -> Option<String> {
-        let (node, refusals) = (
-            self.node.node_id(),
-            self.node.access.connections.refusals()?,
-        );
-        Some(format!(
-            "node {node} has refused connections within the last minute: {refusals}"
-        ))
-    }
-
-    /// A node that is down, or has a slow disk, is named by its status.
-    fn link_problem(&self, node: NodeId) -> Option<String> {
-        let (own, sickness) = (self.node.node_id(), self.node.peers.sickness(node)?);
-        if let Some(relay) = self.node.peers.relay_to(node) {
-            return Some(format!(
-                "node {own} reaches node {node} only through node {relay} (check the firewall)"
-            ));
-        }
-        let is_named = matches!(sickness, Sickness::Down | Sickness::SlowDisk);
-        (!is_named).then(|| format!("node {node} {sickness}, as seen from node {own}"))
     }
 
     /// Damaged ranges of open replicas, and replicas that are closed because of damage or have stopped.

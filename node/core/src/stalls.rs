@@ -13,8 +13,8 @@ use super::{
     verifier::{VerifyTransaction, has_ended},
 };
 use crate::routing::query::ask_each;
+use imprint_node_base::finding::{self, Code, Finding};
 use imprint_node_base::request::CallContext;
-use imprint_node_base::support::list;
 use imprint_node_state::{
     backend::Replica, consumer_groups::Shards, controller::GROUPS_TOPIC, forward::calls::Op,
     transactions::ProducerEpoch,
@@ -39,8 +39,6 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const STUCK_AFTER_ROUNDS: u32 = 2;
 /// Read under one lock of a coordinator's state.
 const GROUPS_AT_A_TIME: usize = 256;
-/// The most reported stalls of each kind.
-const MAX_REPORTED: usize = 20;
 
 /// A last stable offset below the high watermark.
 #[derive(Clone, Copy)]
@@ -70,7 +68,7 @@ pub(crate) async fn watch(core: Arc<Core>) {
         let mut found = Box::pin(detector.stuck_transactions(&mut held)).await;
         Box::pin(detector.end_orphaned_offsets(&mut pending)).await;
         found.extend(Box::pin(detector.groups_beyond_the_end()).await);
-        *core.operations.stalls.lock() = found;
+        *core.health.stalls.lock() = finding::grouped(found);
         pause = (began.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
     }
 }
@@ -90,7 +88,7 @@ struct Detector<'a> {
 }
 
 impl Detector<'_> {
-    async fn stuck_transactions(&self, held: &mut BTreeMap<GroupId, Held>) -> Vec<String> {
+    async fn stuck_transactions(&self, held: &mut BTreeMap<GroupId, Held>) -> Vec<Finding> {
         let (before, mut checks) = (std::mem::take(held), Vec::new());
         let state = self.node.controller();
         for found in state.topics.values().flat_map(all_partitions) {
@@ -107,14 +105,16 @@ impl Detector<'_> {
         for (found, one) in ask_each(checks).await.into_iter().flatten() {
             held.insert(found.group(), one);
             if one.denials >= STUCK_AFTER_ROUNDS {
-                stuck.push(format!(
+                let text = format!(
                     "partition {}/{}: the last stable offset is stuck at {}, where a transaction begins that its coordinator does not \
                      have open; committed reads stop there",
                     found.topic.name, found.index, one.stable
-                ));
+                );
+                let subject = format_args!("partition {}/{}", found.topic.name, found.index);
+                stuck.push(Code::TransactionStuck.about(subject, text));
             }
         }
-        list::cut(&mut stuck, MAX_REPORTED, "stuck partition(s)");
+
         stuck
     }
 
@@ -184,7 +184,7 @@ impl Detector<'_> {
         *before = pending;
     }
 
-    async fn groups_beyond_the_end(&self) -> Vec<String> {
+    async fn groups_beyond_the_end(&self) -> Vec<Finding> {
         let (state, mut highest) = (self.node.controller(), Highest::new());
         for place in partitions_of(&state, GROUPS_TOPIC) {
             if self.node.led_replica(place.group()).is_some() {
@@ -197,9 +197,7 @@ impl Detector<'_> {
                 checks.push(self.check_offset(found, offset, group));
             }
         }
-        let mut beyond = Vec::from_iter(ask_each(checks).await.into_iter().flatten());
-        list::cut(&mut beyond, MAX_REPORTED, "offset(s) beyond the end");
-        beyond
+        Vec::from_iter(ask_each(checks).await.into_iter().flatten())
     }
 
     async fn find_highest(&self, log: GroupId, highest: &mut Highest) {
@@ -228,7 +226,7 @@ impl Detector<'_> {
         }
     }
 
-    async fn check_offset(&self, found: Found, offset: u64, group: String) -> Option<String> {
+    async fn check_offset(&self, found: Found, offset: u64, group: String) -> Option<Finding> {
         let local = self.node.replica(found.group());
         let mut end = local.map_or(0, |replica| replica.offsets().commit);
         // The second question wakes the partition's Raft group, so it only confirms a suspicion.
@@ -242,11 +240,11 @@ impl Detector<'_> {
             }
         }
         (offset > end).then(|| {
-            format!(
-                "consumer group {group:?} has committed offset {offset} of {}/{}, beyond its end at {end}, and would skip messages: \
+            let text = format!(
+"consumer group {group:?} has committed offset {offset} of {}/{}, beyond its end at {end}, and would skip messages: \
                  reset it with `imprint group seek`",
-                found.topic.name, found.index
-            )
-        })
+                found.topic.name, found.index);
+Code::OffsetBeyondEnd.about(format_args!("group {group} in topic {}", found.topic.name), text)
+})
     }
 }

@@ -5,7 +5,8 @@ use super::exit::{CliError, reason_hint, status_of};
 use super::output::{self, table};
 use imprint_client::{CONNECTION_LOST, Code, NO_ANSWER, TLS_FAILED, UNREACHABLE};
 use imprint_node_base::failure::catalog;
-use imprint_node_core::mirrors::{findings, link_view::step_name};
+use imprint_node_base::finding::{self, Kind};
+use imprint_node_core::mirrors::link_view::step_name;
 use serde_json::{Value, json};
 
 /// Reasons that the client reports itself, with whether a retry is safe.
@@ -57,11 +58,11 @@ pub fn run(format: Format, reason: Option<&str>) -> Result<(), CliError> {
         .collect();
     if let (Some(reason), []) = (reason, &found[..]) {
         let name = reason.trim().to_ascii_lowercase().replace(['_', ' '], "-");
-        if let Some(code) = findings::Code::named(&name) {
+        if let Some(code) = finding::Code::named(&name) {
             return explain_finding(format, code);
         }
         return Err(CliError::Usage(format!(
-            "unknown reason {reason:?}; `imprint explain` lists all reasons"
+            "unknown reason {reason:?}; `imprint explain` lists all reasons, and docs/reference/findings.md all findings"
         )));
     }
     output::document(format, &found.iter().map(Entry::value).collect(), || {
@@ -76,21 +77,39 @@ pub fn run(format: Format, reason: Option<&str>) -> Result<(), CliError> {
     })
 }
 
-fn explain_finding(format: Format, code: findings::Code) -> Result<(), CliError> {
-    let (name, meaning) = (code.name(), code.meaning());
+fn explain_finding(format: Format, code: finding::Code) -> Result<(), CliError> {
+    let (name, meaning, facts) = (code.name(), code.meaning(), facts_of(code));
     let stops = code.stops().iter();
     let stops =
         stops.map(|(step, flag)| json!({ "step": step_name(*step), "flag": flag.text(code) }));
-    let value = json!([{ "finding": name, "meaning": meaning, "stops": Vec::from_iter(stops) }]);
-    output::document(format, &value, || {
-        format!("{name}: {meaning}\n  can stop  {}\n", stopped_steps(code))
+    let mut value = json!({ "finding": name, "meaning": meaning, "stops": Vec::from_iter(stops) });
+    for (fact, text) in &facts {
+        value[fact.to_lowercase().replace(' ', "_")] = text.as_str().into();
+    }
+    output::document(format, &json!([value]), || {
+        let facts = facts
+            .iter()
+            .map(|(fact, text)| format!("  {fact:<8}  {text}\n"));
+        format!("{name}: {meaning}\n{}", String::from_iter(facts))
     })
 }
 
+/// What the table says of a code beside its meaning.
+pub(super) fn facts_of(code: finding::Code) -> Vec<(&'static str, String)> {
+    match code.kind() {
+        Kind::Health(severity, party) => vec![
+            ("severity", finding::severity_name(severity).to_owned()),
+            ("party", finding::party_name(party).to_owned()),
+            ("remedy", code.remedy().to_owned()),
+        ],
+        Kind::Switch(_) => vec![("can stop", stopped_steps(code))],
+    }
+}
+
 /// The steps that a finding can stop, each with the flag that overrides it.
-pub(super) fn stopped_steps(code: findings::Code) -> String {
+fn stopped_steps(code: finding::Code) -> String {
     let stops = code.stops().iter().map(|(step, flag)| match flag {
-        findings::Flag::None => format!("`{}`", step_name(*step)),
+        finding::Flag::None => format!("`{}`", step_name(*step)),
         flag => format!("`{}` without `{}`", step_name(*step), flag.text(code)),
     });
     match &Vec::from_iter(stops)[..] {

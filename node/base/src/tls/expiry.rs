@@ -2,6 +2,7 @@
 
 use super::{NodeTls, certificate::Certificate};
 use crate::config::keys;
+use crate::finding::{Code, Finding};
 use imprint_proto::ids::NodeId;
 use rustls::pki_types::CertificateDer;
 
@@ -124,16 +125,17 @@ impl NodeTls {
     }
 
     /// What needs attention while the node still works.
-    pub fn warnings(&self) -> Vec<String> {
+    pub fn warnings(&self) -> Vec<Finding> {
         let Some(tls) = &self.0 else {
             return Vec::new();
         };
         let (material, node, now) = (tls.material(), tls.node, tls.source.now());
-        let expiring = material
-            .expiring
-            .iter()
-            .filter_map(|file| file.warning(node, now));
-        let files = self.has_unusable_files().then(|| unusable_files(node));
+        let expiring = material.expiring.iter().filter_map(|file| {
+            let subject = format_args!("{} of node {node}", file.key);
+            Some(Code::CertificateExpiring.about(subject, file.warning(node, now)?))
+        });
+        let unusable = || Code::TlsFilesUnusable.about_node(node, unusable_files(node));
+        let files = self.has_unusable_files().then(unusable);
         expiring.chain(files).collect()
     }
 }

@@ -240,7 +240,7 @@ impl NodeTls {
             }
             tls.reload_failed.set(i64::from(lasting.is_some()));
             failed_before = error.is_some();
-            let mut current = self.warnings();
+            let mut current = Vec::from_iter(self.warnings().into_iter().map(|one| one.text));
             current.extend(self.has_expired().then(|| expired_certificate(tls.node)));
             for new in current.iter().filter(|text| !logged.contains(*text)) {
                 tracing::warn!("{new}");

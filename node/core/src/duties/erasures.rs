@@ -1,5 +1,6 @@
 //! What the running erasures wait for, as of the last round. Only the controller's leader has any.
 
+use imprint_node_base::finding::{Code, Finding};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
@@ -65,14 +66,17 @@ impl Waits {
         }
     }
 
-    pub fn problems(&self) -> Vec<String> {
+    pub fn problems(&self) -> Vec<Finding> {
         let known = self.known.lock();
         let stuck = known
             .values()
             .filter(|(wait, since)| wait.is_held_up && since.elapsed() >= PROBLEM_AFTER);
         Vec::from_iter(stuck.map(|(wait, _)| {
             let (id, topic, detail) = (wait.id, &wait.topic, &wait.detail);
-            format!("erasure {id} in topic {topic} cannot finish: {detail}")
+            Code::ErasureStuck.about_topic(
+                topic,
+                format!("erasure {id} in topic {topic} cannot finish: {detail}"),
+            )
         }))
     }
 }

@@ -7,6 +7,7 @@ use crate::{
         survey::REPORT_TIMEOUT,
     },
 };
+use imprint_node_base::finding::{self, Severity};
 use imprint_node_base::{
     access::{Resource, Right},
     request::CallContext,
@@ -94,7 +95,7 @@ impl Core {
             messages_in: metrics.append_messages.get(),
             commits: metrics.commits.counts(),
             syncs: metrics.syncs.counts(),
-            problems: self.health.problems(),
+            problems: finding::sentences(&self.health.problems(), Severity::Problem),
             topics,
             missing_lags: btree::map(
                 inexact.map(|(key, lag)| (key.clone(), lag.missing.cast_unsigned())),

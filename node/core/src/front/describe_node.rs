@@ -1,6 +1,7 @@
 //! What one node says about itself, for the console and support bundles.
 
 use crate::{Core, forwarded};
+use imprint_node_base::finding::{self, Severity};
 use imprint_node_base::{
     access::{Resource, Right},
     config::keys,
@@ -65,7 +66,7 @@ impl Core {
             node_id: self.node_id().0,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             not_ready_reason: self.readiness().err().unwrap_or_default(),
-            problems: self.health.problems(),
+            problems: finding::sentences(&self.health.problems(), Severity::Problem),
             settings,
             metrics,
             metrics_truncated,

@@ -2,6 +2,7 @@
 
 use crate::{Core, admin::to_wire};
 use imprint_client::Partitioner;
+use imprint_node_base::finding::Code;
 use imprint_node_base::{
     access::{Resource, Right},
     failure::{Failure, Reason},
@@ -67,7 +68,10 @@ impl Core {
         let status = self.operations.get_replication_status(request, context);
         let (status, keys) = futures_util::future::join(status, keys).await;
         let mut status = status?;
-        status.warnings.extend(keys);
+        status.warnings.extend(keys.clone());
+        status
+            .findings
+            .extend(keys.map(|text| Code::KeysMixed.about_cluster(text)));
         Ok(status)
     }
 }

@@ -1,6 +1,7 @@
 //! Checks of a caller's rights, for the listeners.
 
 use crate::Core;
+use imprint_node_base::finding::Code;
 use imprint_node_base::{
     access::{Resource, Right},
     failure::Failure,
@@ -58,6 +59,12 @@ impl Core {
                 hidden()
             },
             problems: status.problems.iter().take(1).map(|_| hidden()).collect(),
+            findings: Vec::from_iter(
+                status
+                    .findings
+                    .first()
+                    .map(|_| Code::Unchecked.about_cluster(hidden())),
+            ),
             ..v1::GetStatusResponse::default()
         }
     }

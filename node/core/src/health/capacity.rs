@@ -7,6 +7,7 @@ use super::Health;
 use crate::{
     coordinator::driver::changed_topics, local::LocalNode, routing::lookup::partitions_of,
 };
+use imprint_node_base::finding::{Code, Finding, with_figure};
 use imprint_node_base::{
     access::{
         Resource, Right,
@@ -23,6 +24,7 @@ use imprint_node_state::{
     schemas::{MAX_STATE_BYTES, SchemasState},
     transactions::TransactionsState,
 };
+use imprint_proto::v1::Figure;
 use imprint_proto::{ids::GroupId, limits::MAX_PRODUCER_NAMES};
 
 const WARNING_PERCENT: u64 = 80;
@@ -50,15 +52,20 @@ pub(crate) struct Capacity {
 }
 
 impl Capacity {
-    /// `None` unless it is at least so full.
-    fn sentence(self, percent: u64, node: &LocalNode) -> Option<String> {
+    fn is_problem(&self) -> bool {
+        self.used * 100 >= self.limit * PROBLEM_PERCENT
+            && ![PRODUCERS, REPLICA_MEMORY].contains(&self.name)
+    }
+
+    /// `None` unless it is time to warn.
+    fn sentence(self, node: &LocalNode) -> Option<String> {
         let Self {
             name,
             used,
             limit,
             remedy,
         } = self;
-        (used * 100 >= limit * percent).then(|| {
+        (used * 100 >= limit * WARNING_PERCENT).then(|| {
             format!(
                 "{name} is at {}% of its limit on node {} ({used} of {limit}): {remedy}",
                 used * 100 / limit.max(1),
@@ -92,7 +99,7 @@ pub(crate) fn replica_memory_warning(
     topic: &TopicRecord,
     context: &CallContext,
 ) -> Option<String> {
-    let details = replica_memory(node, Some(topic))?.sentence(WARNING_PERCENT, node)?;
+    let details = replica_memory(node, Some(topic))?.sentence(node)?;
     Some(match node.access.may(context, Right::Describe, Resource::Cluster) {
         true => details,
         false => "a node may run out of memory for its replicas; the details need the describe right on the cluster".to_owned(),
@@ -132,25 +139,30 @@ impl Health {
         all.into_iter().flatten().collect()
     }
 
-    pub(crate) fn capacity_warnings(&self) -> Vec<String> {
-        self.describe(self.capacities(), WARNING_PERCENT)
+    /// Without the limits that are a problem already.
+    pub(crate) fn capacity_warnings(&self) -> Vec<Finding> {
+        let mut all = self.capacities();
+        all.retain(|one| !one.is_problem());
+        self.describe(Code::LimitNear, all)
     }
 
-    pub(super) fn capacity_problems(&self) -> Vec<String> {
-        let mut refusing = self.capacities();
-        refusing.retain(|one| ![PRODUCERS, REPLICA_MEMORY].contains(&one.name));
-        self.describe(refusing, PROBLEM_PERCENT)
+    pub(super) fn capacity_problems(&self) -> Vec<Finding> {
+        let mut all = self.capacities();
+        all.retain(Capacity::is_problem);
+        self.describe(Code::LimitReached, all)
     }
 
-    /// A sentence for each of these that is at least so full.
-    fn describe(&self, all: Vec<Capacity>, percent: u64) -> Vec<String> {
-        let sentence = |one: Capacity| {
-            Some(
-                one.sentence(percent, &self.node)?
-                    + &self.idle_queues(one.name).unwrap_or_default(),
-            )
+    fn describe(&self, code: Code, all: Vec<Capacity>) -> Vec<Finding> {
+        let finding = |one: Capacity| {
+            let text = one.sentence(&self.node)? + &self.idle_queues(one.name).unwrap_or_default();
+            let found = code.about(
+                format_args!("{} on node {}", one.name, self.node.node_id()),
+                text,
+            );
+            let found = with_figure(found, "used", Figure::exact(one.used));
+            Some(with_figure(found, "limit", Figure::exact(one.limit)))
         };
-        all.into_iter().filter_map(sentence).collect()
+        all.into_iter().filter_map(finding).collect()
     }
 
     /// Queues never expire, so the limits that they fill name those that have been idle longest.

@@ -1,22 +1,31 @@
 //! Warns of the queues that retention is about to overtake, of those that stand still, and of those that keep exhausted messages,
 //! among those that this node coordinates.
 
-use super::{Health, mirrors::summarize};
+use super::Health;
 use crate::{
     CONTROLLER,
     coordinator::place_in,
     queues::waits::{SHORT_RETENTION, named_topics},
 };
+use imprint_node_base::finding::{Code, Finding, with_figure};
 use imprint_node_base::{config::keys, failure::Subreason, support::suggest::suggest};
 use imprint_node_state::{
     controller::{QUEUES_TOPIC, configs::DEAD_LETTER_TOPIC},
     queues::{Kept, QueuesState, Span},
 };
+use imprint_proto::v1::Figure;
 use std::{collections::BTreeSet, sync::Arc};
 
+fn about(code: Code, queue: &str, what: &str) -> Finding {
+    code.about(
+        format_args!("queue {queue}"),
+        format!("queue {queue:?}: {what}"),
+    )
+}
+
 impl Health {
-    pub(crate) fn queue_warning(&self) -> Option<String> {
-        let (mut risks, mut sources) = (BTreeSet::new(), BTreeSet::new());
+    pub(super) fn queue_warnings(&self) -> Vec<Finding> {
+        let (mut risks, mut sources) = (Vec::new(), BTreeSet::new());
         let controller = self.node.controller();
         let configs = &controller.sections.configs.groups;
         for log in self.local_partitions(QUEUES_TOPIC) {
@@ -25,7 +34,11 @@ impl Health {
             }
             let shard = self.shards.hosted.of::<QueuesState>(log);
             for ((group, _), outlook) in shard.outlooks.lock().iter() {
-                risks.extend(outlook.risk.map(|risk| (group.clone(), risk.to_owned())));
+                risks.extend(
+                    outlook
+                        .risk
+                        .map(|risk| about(Code::QueueExpires, group, risk)),
+                );
             }
             let unwritten = shard.dead_letter_errors.lock().clone();
             shard.read(|state| {
@@ -46,7 +59,7 @@ impl Health {
                             "in partition {}, dead letters cannot be written, and {effect}; `imprint group describe` says why",
                             queue.partition
                         );
-                        risks.insert((group.clone(), risk));
+                        risks.push(about(Code::DeadLettersStuck, group, &risk));
                     }
                 }
                 for ((group, id), report) in shard.blockages.lock().iter() {
@@ -54,7 +67,7 @@ impl Health {
                         && let Some(stall) = report.current(queue).stall(queue)
                     {
                         let index = queue.partition;
-                        risks.insert((group.clone(), format!("in partition {index}, {stall}")));
+                        risks.push(about(Code::QueueBlocked, group, &format!("in partition {index}, {stall}")));
                     }
                 }
             });
@@ -82,7 +95,7 @@ impl Health {
             {
                 let risk = "dead letters cannot be written, since whoever set their topic lacks a right; grant it, or repeat \
                             `imprint group configure --dead-letter` as another user";
-                risks.insert((group.clone(), risk.to_owned()));
+                risks.push(about(Code::DeadLettersStuck, group, risk));
             }
         }
         for (group, topic) in named_topics(&controller) {
@@ -90,18 +103,13 @@ impl Health {
                 && let Some(topic) = controller.topics.get(topic)
                 && self.node.short_retention(group, topic).is_some()
             {
-                risks.insert((group.to_owned(), SHORT_RETENTION.to_owned()));
+                risks.push(about(Code::QueueExpires, group, SHORT_RETENTION));
             }
         }
-        summarize(
-            risks
-                .iter()
-                .map(|(group, risk)| format!("queue {group:?}: {risk}")),
-        )
+        risks
     }
 
-    /// Each with its group.
-    fn kept_warnings(&self, state: &QueuesState) -> Vec<(String, String)> {
+    fn kept_warnings(&self, state: &QueuesState) -> Vec<Finding> {
         let limit = Kept::max_bytes(self.node.settings.get(keys::QUEUES_MAX_STATE_BYTES));
         let full = match state.kept_bytes() >= limit {
             true => "; no more can be kept, so further ones are delivered again and again",
@@ -116,7 +124,7 @@ impl Health {
                 let warning = format!(
                     "{count} message(s) are kept after too many failed deliveries{full}; `{retry}` delivers them again"
                 );
-                (name.clone(), warning)
+                with_figure(about(Code::JobsKept, name, &warning), "messages", Figure::exact(count))
             })
         });
         warnings.collect()

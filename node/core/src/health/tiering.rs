@@ -2,6 +2,7 @@
 
 use super::Health;
 use crate::{CONTROLLER, duties::Work, local::LocalNode};
+use imprint_node_base::finding::{Code, Finding};
 use imprint_node_state::{
     compaction::IN_BUCKET,
     controller::TopicRecord,
@@ -38,70 +39,53 @@ pub(crate) fn upload_problem(
 }
 
 impl Health {
-    /// An outage affects every partition, so only the first is named.
-    pub(super) fn tiering_problem(&self) -> Option<String> {
+    /// An outage affects every partition, so the node is the subject.
+    pub(super) fn tiering_problems(&self) -> Vec<Finding> {
         let state = self.node.controller();
-        if let Some(why) = why_paused(&state, &self.node.tiering) {
-            return Some(format!("tiered storage: {why}"));
-        }
-        if state.sections.custody.moving.is_some() {
-            return Some(format!("tiered storage: {MOVING}"));
+        let moving = state
+            .sections
+            .custody
+            .moving
+            .as_ref()
+            .map(|_| MOVING.to_owned());
+        if let Some(why) = why_paused(&state, &self.node.tiering)
+            .map(|why| why.to_string())
+            .or(moving)
+        {
+            return vec![Code::TieringPaused.about_cluster(format!("tiered storage: {why}"))];
         }
         let tiered = state
             .partitions()
             .filter(|(topic, _)| may_have_objects(&topic.settings));
-        let mut problems = tiered.filter_map(|(topic, partition)| {
+        let of_replicas = tiered.filter_map(|(topic, partition)| {
             let group = GroupId(partition.partition_id);
             let status = self.node.replica(group)?.tier_status();
-            Some((group, upload_problem(&self.node, topic, group, &status)?))
+            let problem = upload_problem(&self.node, topic, group, &status)?;
+            Some(format!("{} {problem}", self.named(group)))
         });
-        let Some((group, problem)) = problems.next() else {
-            return Some(format!(
-                "tiered storage {}",
-                self.node.duties.tiering_failure(CONTROLLER)?
-            ));
-        };
-        let others = match problems.count() {
-            0 => String::new(),
-            count => format!(" ({count} more replica(s) have trouble with the bucket)"),
-        };
-        Some(format!("{} {problem}{others}", self.named(group)))
+        let of_sweep = self.node.duties.tiering_failure(CONTROLLER);
+        let all = of_replicas.chain(of_sweep.map(|why| format!("tiered storage {why}")));
+        Vec::from_iter(all.map(|text| Code::TieringFailing.about_node(self.node.node_id(), text)))
     }
 
-    /// Names the first partition that this node cannot compress.
-    pub(super) fn compression_problem(&self) -> Option<String> {
+    pub(super) fn compression_problem(&self) -> Option<Finding> {
         let (group, why) = self.node.duties.first_failure(Work::Compress)?;
-        let others = nor_can(self.node.duties.failing(Work::Compress).saturating_sub(1));
-        Some(format!(
-            "{} cannot be compressed{others}: {why}",
-            self.named(group)
-        ))
+        let text = format!("{} cannot be compressed: {why}", self.named(group));
+        Some(Finding {
+            more: self.node.duties.failing(Work::Compress).saturating_sub(1) as u64,
+            ..Code::CompressionFailing.about_node(self.node.node_id(), text)
+        })
     }
 
-    /// Names the first partition that this node cannot compact.
-    pub(super) fn compaction_problem(&self) -> Option<String> {
-        let mut problems = self
-            .compaction
+    pub(super) fn compaction_problems(&self) -> impl Iterator<Item = Finding> {
+        self.compaction
             .all()
             .into_iter()
             .filter_map(|(group, status)| {
                 let blocked = status.is_blocked.then(|| IN_BUCKET.to_owned());
-                let failure = self.node.duties.failure(Work::Compact, group);
-                Some((group, failure.or(blocked)?))
-            });
-        let (group, why) = problems.next()?;
-        let others = nor_can(problems.count());
-        Some(format!(
-            "{} cannot be compacted{others}: {why}",
-            self.named(group)
-        ))
-    }
-}
-
-/// The clause that counts the other partitions with the same problem.
-fn nor_can(others: usize) -> String {
-    match others {
-        0 => String::new(),
-        count => format!(" (nor can {count} more)"),
+                let why = self.node.duties.failure(Work::Compact, group).or(blocked)?;
+                let text = format!("{} cannot be compacted: {why}", self.named(group));
+                Some(Code::CompactionFailing.about_node(self.node.node_id(), text))
+            })
     }
 }

@@ -11,7 +11,7 @@ mod access;
 mod admin;
 mod checkpoint;
 mod copier;
-pub mod findings;
+
 mod follow_groups;
 mod groups;
 mod link_task;

@@ -1,6 +1,7 @@
 //! Keeps local topics from taking a name that a link would copy. The link would skip the source's topic of that name.
 
 use crate::local::LocalNode;
+use imprint_node_base::finding::{Code, Finding};
 use imprint_node_base::{
     access::{Resource, Right},
     failure::{Failure, Subreason},
@@ -51,7 +52,7 @@ impl LocalNode {
 
     /// For health: the links whose source has such a topic. Only the controller's leader knows. The caller's rights are not known
     /// here, so no topic is named.
-    pub(crate) fn taken_name_warnings(&self) -> Vec<String> {
+    pub(crate) fn taken_name_warnings(&self) -> Vec<Finding> {
         let (state, notes) = (self.controller(), self.mirrors.notes.lock());
         let warnings = notes.iter().filter_map(|(link, notes)| {
             let taken = notes.skipped.keys().filter(|topic| {
@@ -61,7 +62,8 @@ impl LocalNode {
             });
             let count = taken.count();
             (count > 0).then(|| {
-                format!("link {link:?} does not copy {count} topic(s) of its source, since their names exist here; `imprint mirror status` lists them")
+                let text = format!("link {link:?} does not copy {count} topic(s) of its source, since their names exist here; `imprint mirror status` lists them");
+Code::NameTaken.about(format_args!("link {link}"), text)
             })
         });
         warnings.collect()

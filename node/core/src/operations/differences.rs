@@ -1,6 +1,7 @@
 //! Names the settings and listeners that differ between nodes.
 
 use super::{Operations, survey::Survey};
+use imprint_node_base::finding::{Code, Finding};
 use imprint_node_base::{
     config::{
         keys::{self, KEYS, Key, Scope},
@@ -50,30 +51,29 @@ impl Survey {
         reports.filter_map(|(node, report)| Some((*node, report.settings.as_ref()?)))
     }
 
-    pub(super) fn open_nodes_problem(&self) -> Option<String> {
+    pub(super) fn open_nodes_problem(&self) -> Option<Finding> {
         let (closed, open): (Vec<_>, Vec<_>) =
             self.settings().partition(|(_, (is_closed, _))| *is_closed);
         (!closed.is_empty() && !open.is_empty()).then(|| {
             let [closed, open] = [closed, open].map(|nodes| named(nodes.iter().map(|(node, _)| node)));
-            format!("{closed} has auth.required, but {open} serves anyone: set it there too, or for the cluster")
+            Code::LoginsDiffer.about_cluster(format!("{closed} has auth.required, but {open} serves anyone: set it there too, or for the cluster"))
         })
     }
 
-    pub(super) fn open_peer_ports_problem(&self) -> Option<String> {
+    pub(super) fn open_peer_ports_problem(&self) -> Option<Finding> {
         let open = &self.state.sections.cluster_settings.open_peer_ports;
         (!open.is_empty() && self.settings().any(|(_, (is_closed, _))| *is_closed)).then(|| {
-            format!(
-                "anyone who reaches the peer port of {} can bypass logins: give it TLS, or tls.peer = \"off\" to accept that",
-                named(open)
-            )
+            Code::PeerPortOpen.about_cluster(format!(
+"anyone who reaches the peer port of {} can bypass logins: give it TLS, or tls.peer = \"off\" to accept that",
+                named(open)))
         })
     }
 
-    pub(super) fn differences(&self) -> impl Iterator<Item = String> {
+    pub(super) fn differences(&self) -> impl Iterator<Item = Finding> {
         let listeners = self.state.missing_listeners().map(|(name, lacking)| {
             let sheds = lacking.iter().all(|node| self.state.is_hidden_from_kafka(*node));
             let lacking = named(lacking);
-            match name.strip_prefix(KAFKA_PREFIX) {
+            let text = match name.strip_prefix(KAFKA_PREFIX) {
                 Some(name) if sheds => format!(
                     "{lacking} lacks the Kafka listener {name:?} (kafka.listeners), so it leads only partitions that no other node can"
                 ),
@@ -81,12 +81,13 @@ impl Survey {
                     "{lacking} lacks the Kafka listener {name:?} (kafka.listeners), whose clients cannot write to partitions that it leads"
                 ),
                 None => format!("{lacking} lacks the listener {name:?}, whose clients are told its default address"),
-            }
+};
+Code::ListenerMissing.about(format_args!("listener {name}"), text)
         });
         listeners.chain(KEYS.iter().filter_map(|key| self.difference(key)))
     }
 
-    fn difference(&self, key: &Key) -> Option<String> {
+    fn difference(&self, key: &Key) -> Option<Finding> {
         let shared = &self.state.sections.cluster_settings;
         let mut by_value: BTreeMap<_, Vec<u64>> = BTreeMap::new();
         for (node, (_, values)) in self
@@ -110,6 +111,7 @@ impl Survey {
             Scope::Cluster(_) => "; `imprint cluster config get` shows what is in force",
             _ => "",
         };
-        (parts.len() > 1).then(|| format!("{} differs: {}{hint}", key.path, parts.join(", ")))
+        let text = || format!("{} differs: {}{hint}", key.path, parts.join(", "));
+        (parts.len() > 1).then(|| Code::SettingsDiffer.about(key.path, text()))
     }
 }

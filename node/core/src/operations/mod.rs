@@ -29,8 +29,7 @@ pub struct Operations {
     router: Arc<Router>,
     control: Arc<Control>,
     health: Arc<Health>,
-    /// What `core::stalls` found last.
-    pub(super) stalls: parking_lot::Mutex<Vec<String>>,
+
     disks: Arc<RoomBoard>,
     pub(crate) tracker: tracker::Tracker,
     pub(crate) quiet: parking_lot::Mutex<quiet::QuietPeriod>,
@@ -48,7 +47,7 @@ impl Operations {
             router: Arc::clone(base.router),
             control: Arc::clone(base.control),
             health: Arc::clone(health),
-            stalls: parking_lot::Mutex::default(),
+
             disks: Arc::clone(&base.parts.room),
             tracker: tracker::Tracker::new(base.node),
             quiet: parking_lot::Mutex::default(),

@@ -2,6 +2,8 @@
 
 use super::Operations;
 use crate::forwarded;
+use bytes::Bytes;
+use imprint_node_base::finding::{self, Code, Finding, Severity};
 use imprint_node_base::{
     access::{Resource, Right},
     config::keys,
@@ -11,12 +13,9 @@ use imprint_node_base::{
     tls::{NodeTls, expired_certificate},
 };
 use imprint_node_state::controller::{ControllerState, redundancy};
-use imprint_proto::{
-    envelope,
-    ids::NodeId,
-    v1::{self, TenantState},
-};
+use imprint_proto::{envelope, ids::NodeId, v1};
 use imprint_raft::disk::SpaceLevel;
+use prost::Message;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -32,7 +31,7 @@ const RECHECK_EVERY: Duration = Duration::from_millis(200);
 envelope! {
     /// One node's reply.
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub struct NodeReport: version 4, compat 0 {
+    pub struct NodeReport: version 5, compat 0 {
         /// The node is ready, not sick, and not low on disk space.
         fit: bool,
         /// The node's setting `balance.leaders`.
@@ -61,6 +60,9 @@ envelope! {
         /// Whether it requires logins, and its own values of the cluster's and the compared settings, except for defaults.
         #[since(4)]
         settings: Option<(bool, BTreeMap<String, String>)> = None,
+        /// `warnings` and `stalls` with their codes, each an `imprint.v1.Finding`.
+        #[since(5)]
+        findings: Vec<Bytes> = Vec::new(),
     }
 }
 
@@ -117,13 +119,25 @@ impl Survey {
         }
     }
 
-    fn problems(&self) -> Vec<String> {
-        let mut problems = self.expired_certificates();
-        problems.extend(self.reports.values().flat_map(|at| at.stalls.clone()));
-        problems.extend(self.open_nodes_problem());
-        problems.extend(self.open_peer_ports_problem());
-        problems.extend(self.state.sections.tenants.sentences(TenantState::Full));
-        problems
+    fn findings(&self) -> Vec<Finding> {
+        let mut all = Vec::new();
+        for (node, report) in &self.reports {
+            let expired =
+                || Code::CertificateExpired.about_node(node, expired_certificate(NodeId(*node)));
+            all.extend(report.certificate_expired.then(expired));
+            let decoded = report.findings.iter().cloned().map(Finding::decode);
+            let decoded = decoded.collect::<Result<Vec<_>, _>>().unwrap_or_default();
+            all.extend(finding::or_sentences(
+                &decoded,
+                &report.stalls,
+                &report.warnings,
+            ));
+        }
+        all.extend(self.open_nodes_problem());
+        all.extend(self.open_peer_ports_problem());
+        all.extend(self.differences());
+        all.extend(self.state.sections.tenants.findings());
+        all
     }
 
     /// One sentence for each node whose certificate has expired.
@@ -151,12 +165,7 @@ impl Survey {
 impl Operations {
     pub fn report(&self) -> NodeReport {
         let disk = self.disks.own();
-        let tls = self.health.tls.get();
-        let mut warnings = tls.map(NodeTls::warnings).unwrap_or_default();
-        let provider = self.node.access.oidc.as_ref();
-        if let Some(problem) = provider.and_then(|provider| provider.problem()) {
-            warnings.push(format!("node {} {problem}", self.node.node_id()));
-        }
+        let (tls, findings) = (self.health.tls.get(), self.health.findings());
         let mut report = NodeReport {
             fit: disk.level == SpaceLevel::Enough
                 && !disk.slow
@@ -167,30 +176,14 @@ impl Operations {
             led: BTreeMap::new(),
             certificate_expired: tls.is_some_and(NodeTls::has_expired),
             tls_files_unusable: tls.is_some_and(NodeTls::has_unusable_files),
-            warnings,
-            stalls: self.stalls.lock().clone(),
+            warnings: finding::sentences(&findings, Severity::Warning),
+            stalls: finding::sentences(&findings, Severity::Problem),
+            findings: Vec::from_iter(findings.iter().map(|one| one.encode_to_vec().into())),
             lacks_history: BTreeSet::new(),
             is_recovering: self.quiet.lock().lasts(Instant::now()),
             settings: Some((self.node.access.is_required(), self.own_settings())),
         };
-        report.stalls.extend(self.health.problems());
-        report.warnings.extend(self.health.keeping_warnings());
-        report.warnings.extend(self.health.capacity_warnings());
-        let delays = &self.node.runtime_delays;
-        report.warnings.extend(delays.warning(self.node.node_id()));
-        report.warnings.extend(self.health.queue_warning());
-        report
-            .warnings
-            .extend(self.health.connection_limit_warning());
-        report.warnings.extend(self.node.clamped_batches_warning());
-        // Health may be asked at any node, and `cluster status` shows only the warnings of the others.
-        let excess = self.node.duties.excess.lock().clone();
-        report.warnings.extend(excess);
-        let controller = self.node.replica(crate::CONTROLLER);
-        if controller.is_some_and(|replica| replica.is_leader()) {
-            report.warnings.extend(self.node.unchecked_dead_letters());
-            report.warnings.extend(self.node.taken_name_warnings());
-        }
+
         for (group, replica) in self.node.open_replicas() {
             if !self.node.is_stopping()
                 && !replica.has_stopped()
@@ -302,6 +295,9 @@ impl Operations {
             let access = &self.node.access;
             access.may(context, Right::Describe, Resource::Topic(&topic.name))
         });
+        let mut findings = survey.findings();
+        findings.extend(redundancy::warnings(state, visible));
+        let findings = finding::grouped(findings);
         Ok(v1::ReplicationStatus {
             nodes: nodes.collect(),
             leaderless_partitions: led().filter(Option::is_none).count() as u64,
@@ -312,15 +308,9 @@ impl Operations {
             moves: state.sections.moves.active.len() as u64,
             leader_balance: !state.sections.placement.leader_balance_off
                 && survey.reports.values().any(|report| report.balances),
-            problems: survey.problems(),
-            warnings: survey
-                .reports
-                .values()
-                .flat_map(|report| report.warnings.clone())
-                .chain(redundancy::warnings(state, visible))
-                .chain(survey.differences())
-                .chain(state.sections.tenants.sentences(TenantState::NearlyFull))
-                .collect(),
+            problems: finding::sentences(&findings, Severity::Problem),
+            warnings: finding::sentences(&findings, Severity::Warning),
+            findings,
         })
     }
 }

@@ -12,6 +12,7 @@
 use super::retention::settings_of;
 use crate::{Confirmed, Core, Found, all_partitions, readers::Positions};
 use futures_util::{StreamExt, stream};
+use imprint_node_base::finding::{Code, Finding};
 use imprint_node_base::{config::keys, metrics::TrimCause, request::CallContext};
 use imprint_node_state::{
     backend::{Replica, SegmentSummary},
@@ -36,7 +37,6 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// A group may join or rewind, so a trim is proposed only this soon after the coordinators were asked.
 const PROOF_LASTS: Duration = Duration::from_secs(5);
 const PARTITIONS_AT_A_TIME: usize = 16;
-const NAMED_TOPICS: usize = 5;
 
 /// Runs the rounds, in turn with the other retention checks.
 #[derive(Default)]
@@ -303,8 +303,8 @@ fn name_readers(partition: u32, readers: &Positions) -> String {
     )
 }
 
-/// A sentence for each of the topics that keep most, with the cause in its largest partition.
-fn describe(mut kept: Vec<Kept>) -> Vec<String> {
+/// One for each topic, with the cause in its largest partition. Those that keep most come first.
+fn describe(mut kept: Vec<Kept>) -> Vec<Finding> {
     kept.sort_by_key(|one| Reverse(one.bytes));
     let mut topics = BTreeMap::<&str, (u64, &str)>::new();
     for one in &kept {
@@ -313,19 +313,14 @@ fn describe(mut kept: Vec<Kept>) -> Vec<String> {
     }
     let mut topics = Vec::from_iter(topics);
     topics.sort_by_key(|(_, (bytes, _))| Reverse(*bytes));
-    let named = topics.iter().take(NAMED_TOPICS);
-    let mut problems = Vec::from_iter(named.map(|(topic, (bytes, why))| {
+    Vec::from_iter(topics.iter().map(|(topic, (bytes, why))| {
         let keeps = match bytes {
             0 => "may keep records".to_owned(),
             _ => format!("keeps {}", format::size(*bytes)),
         };
-        format!("topic {topic:?} {keeps} beyond its retention limits on a disk that is low: {why}")
-    }));
-    let others = topics.len() - problems.len();
-    if others > 0 {
-        problems.push(format!(
-            "{others} more topic(s) keep records beyond their retention limits"
-        ));
-    }
-    problems
+        let text = format!(
+            "topic {topic:?} {keeps} beyond its retention limits on a disk that is low: {why}"
+        );
+        Code::RetentionHeld.about_topic(topic, text)
+    }))
 }

@@ -121,7 +121,8 @@ impl Promoted {
     async fn expect(&self, start: u64, problem: &str) {
         tokio::time::sleep(A_ROUND).await;
         let problems = (1..=3).flat_map(|node| self.0.core(node).health.problems());
-        let problems = String::from_iter(problems.filter(|it| it.contains("retention limits")));
+        let problems = problems.filter(|it| it.code == "retention-held");
+        let problems = String::from_iter(problems.map(|it| it.text));
         assert_eq!(self.0.group(1).state.lock().start, start, "{problems}");
         assert!(
             problems.contains(problem) && problems.is_empty() == problem.is_empty(),
@@ -275,7 +276,8 @@ async fn nothing_goes_by_a_limit_that_was_lifted_unseen() {
     updated.expect("updated");
     topic.set_low(&[1, 2, 3]);
     topic.expect(0, "").await;
-    let problems = topic.0.core(leader).health.problems().concat();
+    let problems = topic.0.core(leader).health.problems();
+    let problems = String::from_iter(problems.into_iter().map(|it| it.text));
     assert!(
         problems.contains("cannot confirm its settings"),
         "{problems}"

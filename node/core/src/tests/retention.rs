@@ -182,7 +182,8 @@ async fn what_a_late_check_notes_of_a_deleted_partition_is_dropped() {
 }
 
 fn unconfirmed_in_health(cluster: &FakeCluster, node: u64) -> Vec<String> {
-    let mut problems = cluster.core(node).health.problems();
+    let problems = cluster.core(node).health.problems().into_iter();
+    let mut problems = Vec::from_iter(problems.map(|it| it.text));
     problems.retain(|problem| problem.contains("cannot confirm"));
     problems
 }

@@ -129,7 +129,7 @@ impl Peers for RaftPeers {
         self.table.set_slow_disk(is_slow);
     }
 
-    fn slow_links(&self) -> Vec<String> {
+    fn slow_links(&self) -> Vec<(NodeId, String)> {
         let limit = self.election_timeout_min.as_millis();
         let slow = |node| {
             let round_trip = self.table.round_trip(node)?.as_millis();
@@ -139,7 +139,8 @@ impl Peers for RaftPeers {
                  on all nodes, set it to {needed}ms or more and raft.election_timeout_max to twice that"
             ))
         };
-        self.table.nodes().into_iter().filter_map(slow).collect()
+        let nodes = self.table.nodes().into_iter();
+        nodes.filter_map(|node| Some((node, slow(node)?))).collect()
     }
 
     fn compress_replication(&self, on: bool) {

@@ -5,7 +5,7 @@ use crate::cli::exit::CliError;
 use bytes::Bytes;
 use clap::Args;
 use imprint_client::v1;
-use imprint_node_core::mirrors::findings::Code;
+use imprint_node_base::finding::Code;
 use imprint_node_state::controller::configs::ChangeConfigs;
 use imprint_proto::envelope;
 

@@ -5,10 +5,11 @@ use crate::cli::exit::CliError;
 use crate::cli::{dial, output};
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use imprint_client::{Admin, ClientError, Code, v1};
+use imprint_node_base::finding::{self, Severity};
 use imprint_node_base::support::escape;
 use imprint_node_core::replicated::InternalTopic;
-use imprint_node_core::views::health::{self, Report};
-use serde_json::json;
+use imprint_node_core::views::health;
+
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -16,37 +17,38 @@ use tokio::time::timeout;
 const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Lists the problems, and fails if there are any.
-pub(super) async fn run(context: &Context) -> Result<(), CliError> {
+pub(super) async fn run(context: &Context, cluster_only: bool) -> Result<(), CliError> {
     let (admin, status) = widest_view(context).await?;
     let limit = context.client.options().deadline;
-    let Report { problems, warnings } = health::check(&Remote(&admin), &status, limit).await?;
-    let value = json!({
-        "healthy": problems.is_empty(),
-        "answered_by": status.answered_by,
-        "problems": problems,
-        "warnings": warnings,
-    });
-    let verdict = match problems.is_empty() {
-        true => format!(
-            "healthy: {} node(s), {} partition(s)\n",
-            status.nodes.len(),
-            status.partitions
-        ),
-        false => problems
-            .iter()
-            .map(|problem| escape::line(problem) + "\n")
-            .collect(),
-    };
-    let warnings = warnings
-        .iter()
-        .map(|text| format!("warning: {}\n", escape::line(text)));
+    let mut report = health::check(&Remote(&admin), &status, limit).await?;
+    if cluster_only {
+        report.excuse_clients();
+    }
+    let problems = report.with(Severity::Problem).count();
+    let mut value = report.to_json();
+    value["healthy"] = (problems == 0).into();
+    value["answered_by"] = status.answered_by.into();
     output::document(context.format, &value, || {
-        verdict + &Vec::from_iter(warnings).concat()
+        let (nodes, partitions) = (status.nodes.len(), status.partitions);
+        let verdict = match problems {
+            0 => format!("healthy: {nodes} node(s), {partitions} partition(s)\n"),
+            _ => report.with(Severity::Problem).map(line).collect(),
+        };
+        verdict + &String::from_iter(report.with(Severity::Warning).map(line))
     })?;
-    match problems.len() {
+    match problems {
         0 => Ok(()),
         count => Err(CliError::Unhealthy(count)),
     }
+}
+
+/// Its sentence and its code.
+pub(super) fn line(one: &v1::Finding) -> String {
+    let lead = match one.severity() {
+        Severity::Warning => "warning: ",
+        _ => "",
+    };
+    escape::line(&format!("{lead}{} [{}]", finding::sentence(one), one.code)) + "\n"
 }
 
 /// The given server that reaches the most nodes, and its status. A node that is cut off takes all others to be down, so the

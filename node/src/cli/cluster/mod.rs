@@ -13,6 +13,7 @@ use crate::cli::exit::CliError;
 use crate::cli::output::{self, table, yes_no};
 use clap::Subcommand;
 use imprint_client::v1;
+use imprint_node_base::finding;
 use serde_json::{Value, json};
 
 /// What to ask about the cluster.
@@ -22,7 +23,11 @@ pub enum ClusterCommand {
     #[command(alias = "info")]
     Status,
     /// Check nodes, disks, leaders and replicas once; exit status 4 if there is any problem
-    Health,
+    Health {
+        /// List a client's or a tenant's problems as warnings, so that only the cluster's own decide the exit status
+        #[arg(long)]
+        cluster_only: bool,
+    },
     /// Wait until every node is up and every replica has caught up; exit status 4 on timeout
     WaitReady {
         /// Wait only until the node given by --server can serve writes, even if others are down; for health checks
@@ -72,7 +77,7 @@ pub async fn run(context: &Context, command: ClusterCommand) -> Result<(), CliEr
         ClusterCommand::RestoreReplication(long) => super::moves::restore(context, long).await,
         ClusterCommand::Rebalance(args) => super::moves::rebalance(context, args).await,
         ClusterCommand::Tiering(args) => tiering::run(context, args).await,
-        ClusterCommand::Health => health::run(context).await,
+        ClusterCommand::Health { cluster_only } => health::run(context, cluster_only).await,
         ClusterCommand::Features { change } => features::run(context, change).await,
     }
 }
@@ -173,5 +178,6 @@ pub(super) fn status_value(status: &v1::GetStatusResponse) -> Value {
         "partitions_without_leader": status.partitions_without_leader,
         "nodes": nodes,
         "problems": status.problems,
+        "findings": finding::to_json(&finding::or_sentences(&status.findings, &status.problems, &[])),
     })
 }

@@ -1,11 +1,11 @@
 //! `imprint cluster status`: the answering node's view, and the state of replication on all nodes.
 
-use super::{described, status_value};
+use super::{described, health::line, status_value};
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, table, yes_no};
 use imprint_client::v1;
-use imprint_node_base::support::escape;
+use imprint_node_base::finding;
 use imprint_node_core::views::health::SURVEY_TIMEOUT;
 use serde_json::{Value, json};
 
@@ -48,7 +48,12 @@ pub(in crate::cli) fn value(status: &v1::ReplicationStatus) -> Value {
         "leader_balance": status.leader_balance,
         "nodes": Value::from_iter(nodes),
         "warnings": status.warnings,
+        "findings": finding::to_json(&findings_of(status)),
     })
+}
+
+fn findings_of(status: &v1::ReplicationStatus) -> Vec<v1::Finding> {
+    finding::or_sentences(&status.findings, &status.problems, &status.warnings)
 }
 
 fn text(cluster: &v1::GetStatusResponse, status: &v1::ReplicationStatus) -> String {
@@ -67,13 +72,13 @@ fn text(cluster: &v1::GetStatusResponse, status: &v1::ReplicationStatus) -> Stri
         "DRAINED" => yes_no(node.drained),
         "RACK" => node.rack,
     };
-    let warnings = status.warnings.iter();
-    let warnings = warnings.map(|text| format!("warning: {}\n", escape::line(text)));
+    let mut findings = findings_of(status);
+    findings.retain(|one| !cluster.problems.contains(&finding::sentence(one)));
     format!(
         "leaderless           {leaderless}\nunder-replicated     {}\nmoving               {}\nleader balance       {}\n\n{nodes}{}",
         status.under_replicated_partitions,
         status.moves,
         if status.leader_balance { "on" } else { "off" },
-        String::from_iter(warnings),
+        String::from_iter(findings.iter().map(line)),
     )
 }

@@ -7,8 +7,9 @@ use crate::cli::{
     output::{self, or_dash, table},
 };
 use imprint_client::v1;
+use imprint_node_base::finding::Code;
 use imprint_node_base::support::btree;
-use imprint_node_core::mirrors::{findings::Code, link_view};
+use imprint_node_core::mirrors::link_view;
 use imprint_node_state::retention::format;
 use serde_json::Value;
 

@@ -4,10 +4,8 @@ use super::lines;
 use crate::cli::{context::Context, exit::CliError, output};
 use clap::builder::PossibleValuesParser;
 use imprint_client::v1::{self, SwitchStep, preview_switch_request::Step};
-use imprint_node_core::mirrors::{
-    findings::{Code, refusal_of},
-    link_view::{self, sentence, step_name, stop_of},
-};
+use imprint_node_base::finding::{Code, refusal_of};
+use imprint_node_core::mirrors::link_view::{self, sentence, step_name, stop_of};
 use serde_json::json;
 use std::time::Duration;
 

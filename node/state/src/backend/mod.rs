@@ -410,8 +410,8 @@ pub trait Peers: Send + Sync {
     fn liveness_timeout(&self) -> Duration;
     /// Has the pings say whether this node's disk is slow.
     fn set_slow_disk(&self, is_slow: bool);
-    /// One sentence for each link that is too slow for the configured timeouts.
-    fn slow_links(&self) -> Vec<String>;
+    /// A sentence for each node whose link is too slow for the configured timeouts.
+    fn slow_links(&self) -> Vec<(NodeId, String)>;
 }
 
 /// What is known of the cluster as a whole on this node.

@@ -3,6 +3,7 @@
 use super::{ClusterClock, advance, estimate::TOLERANCE_US};
 use crate::metrics::scrape::{gauges, single};
 use crate::retention::format;
+use imprint_node_base::finding::{self, Code, Finding, Severity};
 use imprint_proto::ids::NodeId;
 use imprint_raft::seams::Clock;
 use prometheus_client::{
@@ -27,20 +28,21 @@ impl ClusterClock {
             .collect()
     }
 
-    /// A sentence for each wrong clock, and one if expiry is paused.
-    pub fn problems(&self) -> Vec<String> {
+    /// One for each wrong clock, and one if expiry is paused.
+    pub fn problems(&self) -> Vec<Finding> {
         let skewed = self.offsets_us().into_iter().filter_map(|(node, offset)| {
             let distance = u64::try_from(offset.unsigned_abs()).unwrap_or(u64::MAX);
             let side = if offset > 0 { "ahead of" } else { "behind" };
             (distance > TOLERANCE_US).then(|| {
                 // Rounded up a little, so that the delay of a ping does not turn 30d into 29d.
                 let distance = format::duration(distance.saturating_add(distance / 1000));
-                format!("the clock of node {node} is {distance} {side} the cluster's time")
+                let text =
+                    format!("the clock of node {node} is {distance} {side} the cluster's time");
+                Code::ClockSkew.about_node(node, text)
             })
         });
         let paused = (self.is_set() && self.expiry_micros().is_none()).then(|| {
-            "expiry is paused until the clocks of a majority agree; nodes of an older release don't count"
-                .to_owned()
+            Code::ExpiryPaused.about_cluster("expiry is paused until the clocks of a majority agree; nodes of an older release don't count")
         });
         skewed.chain(paused).collect()
     }
@@ -61,7 +63,7 @@ impl ClusterClock {
         let mut logged = 0;
         loop {
             tokio::time::sleep(LOG_EVERY).await;
-            let problems = self.problems();
+            let problems = finding::sentences(&self.problems(), Severity::Problem);
             if std::mem::replace(&mut logged, problems.len()) == problems.len() {
                 continue;
             }

@@ -78,9 +78,9 @@ impl Shards {
         self.hosted.forget(log);
     }
 
-    /// The name, member count and generation of the groups that this node coordinates, at most `max` per partition of
+    /// The name, member count, generation and last use of the groups that this node coordinates, at most `max` per partition of
     /// `@groups`, and how many were omitted.
-    pub fn memberships(&self, max: usize) -> (Vec<(String, usize, u64)>, u64) {
+    pub fn memberships(&self, max: usize) -> (Vec<(String, usize, u64, u64)>, u64) {
         let shards = self.hosted.all::<GroupsState>();
         let (mut shown, mut omitted) = (Vec::new(), 0);
         for shard in shards
@@ -94,6 +94,7 @@ impl Shards {
                         name.clone(),
                         group.member_count(),
                         group.current_generation(),
+                        group.active_us,
                     ));
                 }
             });

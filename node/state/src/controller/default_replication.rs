@@ -159,7 +159,7 @@ mod tests {
         assert_eq!(below(&state, FactorOrigin::Chosen), ["chosen"]);
         let warnings = redundancy::warnings(&state, state.topics.values().map(Arc::as_ref));
         let named = "topic old, restored: fewer replicas than the default of 3";
-        assert!(warnings[0].starts_with(named), "{warnings:?}");
+        assert!(warnings[0].text.starts_with(named), "{warnings:?}");
         let keep = StartMoves {
             targets: targets(&state, "old", &[1]),
             at_revision: None,

@@ -136,7 +136,11 @@ mod tests {
     fn the_factor_is_remembered_until_its_replicas_are_complete() {
         let mut state = recovered();
         let warnings = redundancy::warnings(&state, state.topics.values().map(Arc::as_ref));
-        assert!(warnings[0].starts_with("topic t has 1 of its 3 replicas"));
+        assert!(
+            warnings[0]
+                .text
+                .starts_with("topic t has 1 of its 3 replicas")
+        );
         let stored = ControllerState::from_record(state.to_record()).unwrap();
         assert_eq!(former(&stored), Some(3));
         // A move, its retry, a growth and its cancellation.

@@ -8,6 +8,7 @@ use super::{
     min_insync,
 };
 use crate::support::{btree, list::abridged, suggest::suggest};
+use imprint_node_base::finding::{Code, Finding};
 
 /// Topics that one list names.
 const MAX_WARNINGS: usize = 10;
@@ -16,20 +17,16 @@ const MAX_WARNINGS: usize = 10;
 pub fn warnings<'a>(
     state: &ControllerState,
     topics: impl Iterator<Item = &'a TopicRecord>,
-) -> Vec<String> {
+) -> Vec<Finding> {
     let mut topics = Vec::from_iter(topics);
     let reduced = reduced_by_recovery(state, &topics);
     topics.retain(|topic| !topic.is_internal());
-    let mut all = topics
-        .iter()
-        .filter_map(|topic| warning(&topic.name, topic.replication));
-    let mut listed: Vec<String> = all.by_ref().take(MAX_WARNINGS).collect();
-    if let more @ 1.. = all.count() {
-        listed.push(format!(
-            "{more} more topic(s) have two replicas: see `imprint topic list`"
-        ));
-    }
-    listed.extend(reduced);
+    let pairs = topics.iter().filter_map(|topic| {
+        let text = warning(&topic.name, topic.replication)?;
+        Some(Code::TwoReplicas.about_topic(&topic.name, text))
+    });
+    let mut listed = Vec::from_iter(pairs);
+    listed.extend(reduced.map(|text| Code::ReplicasMissing.about_cluster(text)));
     listed.extend(below_default(state, &topics));
     listed.extend(unenforced(
         &topics,
@@ -45,7 +42,7 @@ pub fn warnings<'a>(
 }
 
 /// One warning for the topics that may have taken the default factor, and one for those that did and have not grown yet.
-fn below_default(state: &ControllerState, topics: &[&TopicRecord]) -> Vec<String> {
+fn below_default(state: &ControllerState, topics: &[&TopicRecord]) -> Vec<Finding> {
     let default = state.default_replication();
     let shown = btree::set(topics.iter().map(|topic| topic.topic_id));
     let remedies = [
@@ -63,7 +60,9 @@ fn below_default(state: &ControllerState, topics: &[&TopicRecord]) -> Vec<String
         let below = below.filter(|topic| shown.contains(&topic.topic_id));
         let names = abridged(below.map(|topic| topic.name.clone()), MAX_WARNINGS);
         (!names.is_empty()).then(|| {
-            format!("topic {names}: fewer replicas than the default of {default}. {remedy}")
+            let text =
+                format!("topic {names}: fewer replicas than the default of {default}. {remedy}");
+            Code::ReplicasMissing.about_topic(&names, text)
         })
     });
     warnings.collect()
@@ -92,10 +91,11 @@ fn unenforced(
     topics: &[&TopicRecord],
     has_it: fn(&TopicRecord) -> bool,
     text: &str,
-) -> Option<String> {
+) -> Option<Finding> {
     let topics = topics.iter().filter(|topic| has_it(topic));
     let names = abridged(topics.map(|topic| topic.name.clone()), 1);
-    (!names.is_empty()).then(|| format!("topic {names}: {text}"))
+    (!names.is_empty())
+        .then(|| Code::ConfigUnenforced.about_topic(&names, format!("topic {names}: {text}")))
 }
 
 /// What to tell the operator about a topic, if anything.

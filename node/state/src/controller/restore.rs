@@ -15,6 +15,7 @@ use crate::{
     version::RESTORE,
 };
 use bytes::Bytes;
+use imprint_node_base::finding::{Code, Finding};
 use imprint_proto::{envelope, v1};
 use prost::Message;
 use std::{
@@ -126,19 +127,15 @@ impl RestoreRecord {
 }
 
 impl ControllerState {
-    /// One sentence for each restore that is in progress.
-    pub fn unfinished_restores(&self) -> Vec<String> {
-        let restore = &self.sections.restore;
+    /// One for each restore that is in progress.
+    pub fn unfinished_restores(&self) -> Vec<Finding> {
+        let (restore, code) = (&self.sections.restore, Code::RestoreUnfinished);
         let topics = self.topics.values().filter_map(|topic| {
-            Some(topic::unfinished(
-                &topic.name,
-                restore.sources.get(&topic.topic_id)?,
-            ))
+            let source = restore.sources.get(&topic.topic_id)?;
+            Some(code.about_topic(&topic.name, topic::unfinished(&topic.name, source)))
         });
-        let whole = restore
-            .check_finished()
-            .err()
-            .map(|failure| failure.message);
+        let whole = restore.check_finished().err();
+        let whole = whole.map(|failure| code.about_cluster(failure.message));
         whole.into_iter().chain(topics).collect()
     }
 

@@ -78,7 +78,8 @@ async fn abandoned_groups_give_way_to_new_ones_but_recent_groups_do_not() {
     assert_eq!(flood(&cluster, "console-consumer", 500).await.len(), 500);
     tokio::time::sleep(SWEEPS).await;
     assert!(shard.read(|state| state.bytes()) <= LIMIT * 90 / 100);
-    let warnings = cluster.core(1).health.capacity_warnings().concat();
+    let warnings = cluster.core(1).health.capacity_warnings().into_iter();
+    let warnings = String::from_iter(warnings.map(|one| one.text));
     assert!(warnings.contains("lose their offsets"), "{warnings}");
     let kept = shard.read(|state| state.groups().len()) as u64;
     assert_eq!(kept + evicted(&cluster), 501);

@@ -1,7 +1,7 @@
 //! One thing that a switch would lose, repeat, expose or leave behind.
 
-pub(in crate::mirrors) use crate::mirrors::findings::Code;
-use crate::mirrors::findings::Flag;
+pub(in crate::mirrors) use imprint_node_base::finding::Code;
+use imprint_node_base::finding::Flag;
 use imprint_proto::v1;
 pub(in crate::mirrors) use v1::{
     SwitchEffect as Effect, SwitchStep as Step, SwitchSubject as Subject,

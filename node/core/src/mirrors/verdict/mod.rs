@@ -28,7 +28,8 @@ pub(super) use ruling::Verdict;
 pub(super) use source::{Look, SourceFacts, unchecked};
 
 use super::{MirrorReport, Mirrors, groups::LocalGroups};
-use crate::mirrors::{findings::Flag, link_view};
+use crate::mirrors::link_view;
+use imprint_node_base::finding::Flag;
 use imprint_node_base::{config::keys, failure::Failure, request::CallContext};
 use imprint_node_state::controller::{
     ControllerState,
@@ -316,38 +317,34 @@ pub(super) fn unpromoted(state: &ControllerState, link: &str) -> Vec<MirrorName>
         .collect()
 }
 
-/// The problems of all links, in one list for each rule. A link's own problems have a list for each link.
+/// The problems of all links, each with its link as the subject.
 pub(crate) fn problems(
     state: &ControllerState,
     report: &MirrorReport,
     now_us: u64,
-) -> Vec<Vec<String>> {
-    let (here, mut lists) = (
+) -> Vec<v1::Finding> {
+    let (here, mut all) = (
         Here {
             now_us,
             ..Here::default()
         },
-        BTreeMap::<_, Vec<_>>::new(),
+        Vec::new(),
     );
     for link in state.sections.mirrors.links.keys() {
         let mirrors = unpromoted(state, link);
-        for finding in judge(
+        let verdict = judge(
             &Case::new(Ask::Health, state, (link, &mirrors), report),
             &here,
-        )
-        .findings()
-        {
-            let key = (
-                (finding.subject() == Subject::Link).then_some(link),
-                finding.code.clone(),
-            );
-            lists
-                .entry(key)
-                .or_default()
-                .push(link_view::sentence(finding, None));
-        }
+        );
+        all.extend(verdict.findings().iter().filter_map(|one| {
+            let (code, text) = (Code::named(&one.code)?, link_view::sentence(one, None));
+            Some(v1::Finding {
+                remedy: one.way_on.clone(),
+                ..code.about(format_args!("link {link}"), text)
+            })
+        }));
     }
-    lists.into_values().collect()
+    all
 }
 
 impl Mirrors {

@@ -1,10 +1,8 @@
 //! A verdict: its order and size, who sees what, and what it means for a step.
 
 use super::{Code, Step, Subject};
-use crate::mirrors::{
-    findings::refusal_of,
-    link_view::{sentence, stop_of},
-};
+use crate::mirrors::link_view::{sentence, stop_of};
+use imprint_node_base::finding::refusal_of;
 use imprint_node_base::{
     access::{Resource, Right},
     failure::Failure,

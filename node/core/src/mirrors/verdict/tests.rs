@@ -1,5 +1,6 @@
 use super::*;
 use imprint_mirror::{LogEnd, LogEnds, SourceTopic, Survey};
+use imprint_node_base::finding::Kind;
 
 fn log_ends(offsets: &[Option<u64>]) -> LogEnds {
     let end = |offset: &Option<u64>| {
@@ -216,7 +217,10 @@ fn the_released_codes_stay() {
         own-position pending-policy pending-setting queue-settings refused-trim sealed source-unseen \
         still-written suspect unprotected unwritable used-here";
     assert!(released.split(' ').all(|name| Code::named(name).is_some()));
-    assert!(Code::ALL.is_sorted_by_key(|code| code.name()));
+    let of_switch = Code::ALL
+        .iter()
+        .filter(|code| matches!(code.kind(), Kind::Switch(_)));
+    assert!(of_switch.is_sorted_by_key(|code| code.name()));
     assert_eq!(
         [Step::MoveGroup, Step::Promote].map(|step| Code::ignorable(step).join(" ")),
         [

@@ -51,12 +51,23 @@ fn encode_memberships(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::
     let help = "Members of a consumer group";
     let members = groups
         .iter()
-        .map(|(name, members, _)| ([("group", name.as_str())], *members as i64));
+        .map(|(name, members, ..)| ([("group", name.as_str())], *members as i64));
     gauges(encoder, "group_members", help, members)?;
+    let help = "Time since a consumer group last had a member or committed an offset";
+    let now_us = core.parts.clock.now_micros();
+    let idle = groups.iter().map(|(name, members, _, active_us)| {
+        let idle_us = if *members > 0 {
+            0
+        } else {
+            now_us.saturating_sub(*active_us)
+        };
+        ([("group", name.as_str())], number(idle_us / 1_000_000))
+    });
+    gauges(encoder, "group_idle_seconds", help, idle)?;
     let help = "Rebalances of a consumer group: its generation";
     let generations = groups
         .iter()
-        .map(|(name, _, generation)| ([("group", name.as_str())], *generation));
+        .map(|(name, _, generation, _)| ([("group", name.as_str())], *generation));
     counters(encoder, "group_rebalances", help, generations)
 }
 

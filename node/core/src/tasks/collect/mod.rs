@@ -2,6 +2,7 @@
 
 mod capacity;
 mod compaction;
+mod findings;
 mod lag;
 mod mirrors;
 mod process;
@@ -262,6 +263,7 @@ impl Collector for NodeCollector {
         replication::encode(&mut encoder, &core)?;
         capacity::encode(&mut encoder, &core)?;
         compaction::encode(&mut encoder, &core)?;
+        findings::encode(&mut encoder, &core)?;
         lag::encode(&mut encoder, &core)?;
         mirrors::encode(&mut encoder, &core)?;
         queues::encode(&mut encoder, &core)?;

@@ -116,7 +116,7 @@ pub(super) async fn health(
         limit,
     )
     .await?;
-    Ok(json!({ "problems": report.problems, "warnings": report.warnings }))
+    Ok(report.to_json())
 }
 
 /// Null if it is unknown.

@@ -21,6 +21,7 @@ use crate::{
     version::TENANTS,
 };
 use bytes::Bytes;
+use imprint_node_base::finding::{Code, Finding};
 use imprint_proto::{envelope, v1::TenantState};
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
@@ -162,10 +163,16 @@ impl Tenants {
         })
     }
 
-    /// For health: a sentence for each tenant in this state.
-    pub fn sentences(&self, state: TenantState) -> Vec<String> {
-        let tenants = self.by_prefix.values().filter(|one| one.state() == state);
-        Vec::from_iter(tenants.filter_map(|one| one.spec.space_warning(one.bytes)))
+    /// One for each tenant that is full or nearly full.
+    pub fn findings(&self) -> impl Iterator<Item = Finding> {
+        self.by_prefix.iter().filter_map(|(prefix, one)| {
+            let code = match one.state() {
+                TenantState::Full => Code::TenantFull,
+                _ => Code::TenantNearlyFull,
+            };
+            let text = one.spec.space_warning(one.bytes)?;
+            Some(code.about(format_args!("tenant {prefix}"), text))
+        })
     }
 }
 

@@ -31,6 +31,8 @@ pub struct Client {
     pub(crate) isolation: v1::Isolation,
     pub(crate) is_backup: bool,
     pub(crate) reads_stale: bool,
+    /// The codes of the risks that its calls accept.
+    pub(crate) accepts: Option<Arc<str>>,
 }
 
 #[derive(Debug)]
@@ -186,6 +188,7 @@ impl Client {
             isolation: v1::Isolation::Unspecified,
             is_backup: false,
             reads_stale: false,
+            accepts: None,
         })
     }
 
@@ -211,6 +214,16 @@ impl Client {
     pub fn with_stale_reads(&self) -> Client {
         Client {
             reads_stale: true,
+            ..self.clone()
+        }
+    }
+
+    /// A handle to the same connections whose changes accept the risks with these codes, such as `loses-dead-letters`. Without that,
+    /// a change that would lose or expose something that it is not named for fails with `CONFIRMATION_REQUIRED`.
+    #[must_use]
+    pub fn accepting(&self, codes: &[&str]) -> Client {
+        Client {
+            accepts: (!codes.is_empty()).then(|| codes.join(",").into()),
             ..self.clone()
         }
     }

@@ -31,7 +31,9 @@ pub(crate) fn next(error: &ClientError, repeat: Repeat) -> Next {
     let allowed = !lost || repeat != Repeat::Writes(RetryUnknown::No);
     // An unexplained failure inside a server may be that server's alone; a read may ask another one.
     let worth_it = error.is_transient() || (lost && !is_damage(error.code()));
-    if allowed && worth_it && repeat != Repeat::Never {
+    // The change is made, and a repeat would hide that a node lacks it.
+    let is_made = error.reason() == Some("NODE_UNCONFIRMED");
+    if allowed && worth_it && !is_made && repeat != Repeat::Never {
         Next::TryAgain
     } else {
         Next::GiveUp

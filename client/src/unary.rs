@@ -110,7 +110,11 @@ impl Client {
             wait: policy.wait,
         };
         Box::pin(self.call(plan, move |channel, budget| {
-            let request = timed(request.clone(), budget);
+            let mut request = timed(request.clone(), budget);
+            // No code has a character that metadata cannot carry.
+            if let Some(Ok(codes)) = self.accepts.as_deref().map(str::parse) {
+                request.metadata_mut().insert(unary::ACCEPT_KEY, codes);
+            }
             async move {
                 let mut grpc = Grpc::new(channel).max_decoding_message_size(limit);
                 let ready = grpc.ready().await;

@@ -17,6 +17,14 @@ impl Figure {
         }
     }
 
+    /// As [`Figure::at_least`], but unknown for 0: "at least 0" would say nothing.
+    pub fn partial(value: u64, missing: Missing) -> Self {
+        match value {
+            0 => Self::unknown(missing),
+            value => Self::at_least(value, missing),
+        }
+    }
+
     /// A count of which nothing is known.
     pub fn unknown(missing: Missing) -> Self {
         Self {

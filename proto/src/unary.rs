@@ -7,6 +7,9 @@ use prost::Message;
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
+/// The metadata key with the codes of the risks that a call accepts, separated by commas.
+pub const ACCEPT_KEY: &str = "imprint-accept";
+
 /// The request of a unary method of [`v1`](crate::v1). No two methods share a request type.
 pub trait Method: Message + Default + 'static {
     /// The method's HTTP path, such as `/imprint.v1.AdminService/GetTopic`.

@@ -6,6 +6,7 @@
 )]
 
 pub mod access;
+pub mod change;
 pub mod clients;
 pub mod config;
 pub mod failure;

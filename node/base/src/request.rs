@@ -7,6 +7,7 @@
 
 use crate::{
     access::{Login, Principal},
+    change::Change,
     clients::Event,
     config::DEFAULT_LISTENER,
     failure::{Failure, Reason},
@@ -79,6 +80,8 @@ impl Caller {
             hops_left: MAX_HOPS,
             stream_reads: None,
             connection: self.connection.clone(),
+            is_kafka: false,
+            change: None,
         }
     }
 
@@ -108,6 +111,10 @@ pub struct CallContext {
     pub stream_reads: Option<Arc<Semaphore>>,
     /// Bounds the bytes that the client's connection has in flight.
     pub connection: Option<Arc<Budget>>,
+    /// It came by Kafka's protocol, which can neither pass a flag nor return a warning.
+    pub is_kafka: bool,
+    /// What it accepts, and what its change does. It is not forwarded.
+    pub change: Option<Arc<Change>>,
 }
 
 impl CallContext {

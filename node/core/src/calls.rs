@@ -1,10 +1,11 @@
 //! The calls of the gRPC API, one row each. [`Core::call`] serves them for every listener.
 //!
-//! A row is `method(Request) -> Response { handler, needs RIGHTS, audit LINES, parts FIELD, repeats KEY, writes BYTES, waits DURATION, lasts DURATION }`,
-//! where `r` is the request and the last six parts are optional:
+//! A row is `method(Request) -> Response { handler, needs RIGHTS, audit LINES, about SUBJECT, accepts CODES, parts FIELD, repeats KEY, writes BYTES, waits DURATION, lasts DURATION }`,
+//! where `r` is the request and all but the first two parts are optional:
 //!
 //! * `handler` is a path from [`Core`] to an `async fn(Request, &CallContext) -> Result<Response, Failure>`.
-//! * `needs`, `audit`, `repeats` and `writes` are the request's [`Rule`], which is applied before the handler runs.
+//! * `needs`, `audit`, `about`, `accepts`, `repeats` and `writes` are the request's [`Rule`], which is applied before the handler runs.
+//! * With `accepts`, the call's change is [judged](crate::changes), and refused for any other risk that its caller has not accepted.
 //! * `parts` is the response's list of results that fail by themselves, each with a `reason`. They decide the audited outcome.
 //! * `waits` is added to the default deadline.
 //! * `lasts` is how long the call may take if its client asks for that, whatever the node's limits. It must stop with its client.
@@ -20,6 +21,7 @@ use super::{
     admin::verification::NO_TIME_LIMIT,
 };
 use futures_util::future::BoxFuture;
+use imprint_node_base::finding::Code;
 use imprint_node_base::{
     access::{
         Principal,
@@ -60,17 +62,20 @@ macro_rules! with_calls {
 
             AdminService {
                 create_topic(CreateTopicRequest) -> CreateTopicResponse
-                    { admin.create_topic, needs [(Create, WholeTopic(&r.name))], audit whole(r), waits LONG }
+                    { admin.create_topic, needs [(Create, WholeTopic(&r.name))], audit whole(r),
+                      accepts NOTHING, waits LONG }
                 preview_topic(PreviewTopicRequest) -> CreateTopicResponse
                     { admin.preview_topic, needs [(Create, WholeTopic(&r.name))], waits LONG }
                 get_topic(GetTopicRequest) -> GetTopicResponse { visible_topic, needs [(Describe, Topic(&r.name))] }
                 list_topics(ListTopicsRequest) -> ListTopicsResponse { visible_topics, needs ANY_USER }
                 update_topic(UpdateTopicRequest) -> UpdateTopicResponse
-                    { changed_topic, needs [(AlterConfigs, Topic(&r.name))], audit whole(r) }
+                    { admin.update_topic, needs [(AlterConfigs, Topic(&r.name))], audit whole(r),
+                      accepts flagged(r.accept_deletion, [Code::DeletesMessages]).chain(flagged(r.move_keys, MOVED_KEYS)).chain([Code::LosesProtection]) }
                 preview_topic_update(PreviewTopicUpdateRequest) -> UpdateTopicResponse
                     { previewed_change, needs [(AlterConfigs, Topic(&r.name))] }
                 delete_topic(DeleteTopicRequest) -> DeleteTopicResponse
-                    { admin.delete_topic, needs [(Delete, WholeTopic(&r.name))], audit whole(r) }
+                    { admin.delete_topic, needs [(Delete, WholeTopic(&r.name))], audit whole(r),
+                      accepts [Code::DeletesTopic, Code::HasReaders] }
                 // Kafka Streams trims each partition of its repartition topics twice a minute.
                 trim_partition(TrimPartitionRequest) -> TrimPartitionResponse
                     { admin.trim_partition, needs [(Delete, Topic(&r.topic))], audit whole(r),
@@ -86,7 +91,8 @@ macro_rules! with_calls {
                     { visible_partitions, needs [(Describe, Topic(&r.topic))] }
                 get_status(GetStatusRequest) -> GetStatusResponse { visible_status, needs ANY_USER }
                 get_limits(GetLimitsRequest) -> GetLimitsResponse { client_limits, needs ANY_USER }
-                replace_volume(ReplaceVolumeRequest) -> ReplaceVolumeResponse { control.replace_volume, needs OPERATOR, audit whole(r) }
+                replace_volume(ReplaceVolumeRequest) -> ReplaceVolumeResponse { control.replace_volume, needs OPERATOR, audit whole(r),
+                      about about("node", [r.node_id]) }
                 get_features(GetFeaturesRequest) -> FeaturesStatus { control.get_features, needs OBSERVER }
                 set_feature(SetFeatureRequest) -> FeaturesStatus { control.set_feature, needs OPERATOR, audit whole(r) }
                 verify(VerifyRequest) -> VerifyResponse
@@ -127,7 +133,8 @@ macro_rules! with_calls {
                       needs group_and_topics(Read, &r.group, r.partitions.iter().map(|p| &p.topic).chain([&r.topic])),
                       audit whole(r), parts results }
                 delete(DeleteGroupRequest) -> DeleteGroupResponse
-                    { queues.delete_any_group, needs [(Delete, Group(&r.group))], audit whole(r) }
+                    { queues.delete_any_group, needs [(Delete, Group(&r.group))], audit whole(r),
+                      accepts NOTHING }
             }
 
             QueueService {
@@ -164,14 +171,17 @@ macro_rules! with_calls {
 
             OperationsService {
                 add_partitions(AddPartitionsRequest) -> AddPartitionsResponse
-                    { grown_topic, needs [(Alter, Topic(&r.topic))], audit whole(r), waits LONG }
+                    { grown_topic, needs [(Alter, Topic(&r.topic))], audit whole(r),
+                      accepts flagged(r.move_keys || r.dry_run, MOVED_KEYS), waits LONG }
                 transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse
                     { operations.transfer_leader, needs OPERATOR, audit whole(r), waits LONG }
                 set_leader_balance(SetLeaderBalanceRequest) -> SetLeaderBalanceResponse
                     { operations.set_leader_balance, needs OPERATOR, audit whole(r), waits LONG }
                 plan_rebalance(PlanRebalanceRequest) -> RebalancePlan { operations.plan_rebalance, needs OBSERVER, waits LONG }
-                drain(DrainRequest) -> DrainStatus { operations.drain, needs OPERATOR, audit whole(r), waits LONG }
-                undrain(UndrainRequest) -> DrainStatus { operations.undrain, needs OPERATOR, audit whole(r), waits LONG }
+                drain(DrainRequest) -> DrainStatus { operations.drain, needs OPERATOR, audit whole(r),
+                      about about("node", [r.node_id]), waits LONG }
+                undrain(UndrainRequest) -> DrainStatus { operations.undrain, needs OPERATOR, audit whole(r),
+                      about about("node", [r.node_id]), waits LONG }
                 can_stop(CanStopRequest) -> CanStopResponse { operations.can_stop, needs OBSERVER, waits LONG }
                 get_replication_status(GetReplicationStatusRequest) -> ReplicationStatus
                     { checked_replication_status, needs OBSERVER, waits LONG }
@@ -183,7 +193,8 @@ macro_rules! with_calls {
                 accept_time(AcceptTimeRequest) -> AcceptTimeResponse { operations.accept_time, needs OPERATOR, audit whole(r) }
                 get_cluster_config(GetClusterConfigRequest) -> ClusterConfig { users.get_cluster_config, needs [(DescribeConfigs, Cluster)] }
                 update_cluster_config(UpdateClusterConfigRequest) -> ClusterConfig
-                    { users.update_cluster_config, needs to_configure_cluster(r), audit whole(r) }
+                    { users.update_cluster_config, needs to_configure_cluster(r), audit whole(r),
+                      accepts flagged(r.accept_risks || r.dry_run, OF_SETTINGS) }
                 get_tiering(GetTieringRequest) -> TieringStatus { admin.get_tiering, needs OBSERVER }
                 // A URL that is refused may hold a password.
                 set_tiering(SetTieringRequest) -> TieringStatus
@@ -213,10 +224,13 @@ macro_rules! with_calls {
 
             MemberService {
                 list_members(ListMembersRequest) -> ListMembersResponse { membership.list_members, needs OBSERVER }
-                add_member(AddMemberRequest) -> AddMemberResponse { membership.add_member, needs OPERATOR, audit whole(r) }
-                remove_member(RemoveMemberRequest) -> MovesStatus { membership.remove_member, needs OPERATOR, audit whole(r) }
+                add_member(AddMemberRequest) -> AddMemberResponse { membership.add_member, needs OPERATOR, audit whole(r),
+                      about about("node", [r.node_id]) }
+                remove_member(RemoveMemberRequest) -> MovesStatus { membership.remove_member, needs OPERATOR, audit whole(r),
+                      about about("node", [r.node_id]) }
                 move_replicas(MoveReplicasRequest) -> MovesStatus { membership.move_replicas, needs OPERATOR, audit whole(r) }
-                set_replication(SetReplicationRequest) -> MovesStatus { membership.set_replication, needs OPERATOR, audit whole(r) }
+                set_replication(SetReplicationRequest) -> MovesStatus { membership.set_replication, needs OPERATOR, audit whole(r),
+                      about about("topic", [&r.topic]) }
                 list_moves(ListMovesRequest) -> MovesStatus { membership.list_moves, needs OBSERVER }
                 cancel_moves(CancelMovesRequest) -> MovesStatus { membership.cancel_moves, needs OPERATOR, audit whole(r) }
                 set_move_throttle(SetMoveThrottleRequest) -> MovesStatus { membership.set_move_throttle, needs OPERATOR, audit whole(r) }
@@ -241,25 +255,31 @@ macro_rules! with_calls {
                 begin_topic_restore(BeginTopicRestoreRequest) -> BeginTopicRestoreResponse
                     { backups().begin_topic_restore, needs to_restore_topic(name_of(r.topic.as_ref())),
                       audit [format!("BeginTopicRestore {{ topic: {:?}, source: {:?}, dry_run: {} }}",
-                          name_of(r.topic.as_ref()), r.source, r.dry_run)] }
+                          name_of(r.topic.as_ref()), r.source, r.dry_run)],
+                      accepts NOTHING }
                 finish_topic_restore(FinishTopicRestoreRequest) -> FinishTopicRestoreResponse
                     { backups().finish_topic_restore, needs to_restore_topic(&r.topic), audit whole(r), waits LONG }
             }
 
             // ListTenants checks the rights on each prefix.
             TenantService {
-                set_tenant(SetTenantRequest) -> SetTenantResponse { admin.set_tenant, needs OPERATOR, audit whole(r) }
+                set_tenant(SetTenantRequest) -> SetTenantResponse { admin.set_tenant, needs OPERATOR, audit whole(r),
+                      about about("tenant", r.tenant.iter().map(|it| &it.prefix)), accepts NOTHING }
                 list_tenants(ListTenantsRequest) -> ListTenantsResponse { admin.list_tenants, needs ANY_USER }
-                delete_tenant(DeleteTenantRequest) -> DeleteTenantResponse { admin.delete_tenant, needs OPERATOR, audit whole(r) }
+                delete_tenant(DeleteTenantRequest) -> DeleteTenantResponse { admin.delete_tenant, needs OPERATOR, audit whole(r),
+                      about about("tenant", [&r.prefix]), accepts [Code::LosesLimit] }
             }
 
             // A link can create any topic and set any group's offsets.
             MirrorService {
                 create_link(CreateLinkRequest) -> CreateLinkResponse
-                    { mirrors.create_link, needs OWNER, audit whole(&Self { source: shown_source(r.source.as_ref()), ..r.clone() }), waits LONG }
+                    { mirrors.create_link, needs OWNER, audit whole(&Self { source: shown_source(r.source.as_ref()), ..r.clone() }),
+                      about about("link", [&r.name]), waits LONG }
                 update_link(UpdateLinkRequest) -> UpdateLinkResponse
-                    { mirrors.update_link, needs OWNER, audit whole(&Self { source: shown_source(r.source.as_ref()), ..r.clone() }), waits LONG }
-                delete_link(DeleteLinkRequest) -> DeleteLinkResponse { mirrors.delete_link, needs OWNER, audit whole(r) }
+                    { mirrors.update_link, needs OWNER, audit whole(&Self { source: shown_source(r.source.as_ref()), ..r.clone() }),
+                      about about("link", [&r.name]), waits LONG }
+                delete_link(DeleteLinkRequest) -> DeleteLinkResponse { mirrors.delete_link, needs OWNER, audit whole(r),
+                      about about("link", [&r.name]) }
                 list_links(ListLinksRequest) -> ListLinksResponse { mirrors.list_links, needs OBSERVER }
                 resume_mirrors(ResumeMirrorsRequest) -> ResumeMirrorsResponse { mirrors.resume, needs OWNER, audit whole(r) }
                 accept_mirror_settings(AcceptMirrorSettingsRequest) -> AcceptMirrorSettingsResponse
@@ -273,7 +293,8 @@ macro_rules! with_calls {
                 export_link_access(ExportLinkAccessRequest) -> ExportLinkAccessResponse
                     { mirrors.export_access, needs OWNER, audit whole(r), waits LONG }
                 import_user(ImportUserRequest) -> ImportUserResponse
-                    { mirrors.import_user, needs OWNER, audit [format!("ImportUser {{ name: {:?} }}", r.name)] }
+                    { mirrors.import_user, needs OWNER, audit [format!("ImportUser {{ name: {:?} }}", r.name)],
+                      about about("user", [&r.name]) }
             }
 
             // The handlers check the rights on ids and references.
@@ -297,28 +318,38 @@ macro_rules! with_calls {
 
             AccessService {
                 create_user(CreateUserRequest) -> CreateUserResponse
-                    { users.create_user, needs OPERATOR, audit whole(&Self { password: hidden(r.password.as_deref()), ..r.clone() }) }
+                    { users.create_user, needs OPERATOR, audit whole(&Self { password: hidden(r.password.as_deref()), ..r.clone() }),
+                      about about("user", [&r.name]), accepts flagged(r.reuse_name, [Code::ReusesName]) }
                 update_user(UpdateUserRequest) -> UpdateUserResponse
                     { users.update_user, needs to_update_user(r, caller),
-                      audit whole(&Self { password: hidden(r.password.as_deref()), ..r.clone() }) }
+                      audit whole(&Self { password: hidden(r.password.as_deref()), ..r.clone() }),
+                      about about("user", [&r.name]), accepts NOTHING }
                 rotate_password(RotatePasswordRequest) -> RotatePasswordResponse
                     { users.rotate_password, needs to_rotate_password(&r.name, caller),
-                      audit [format!("RotatePassword {{ name: {:?}, keep_old_ms: {} }}", r.name, r.keep_old_ms)] }
-                delete_user(DeleteUserRequest) -> DeleteUserResponse { users.delete_user, needs OPERATOR, audit whole(r) }
+                      audit [format!("RotatePassword {{ name: {:?}, keep_old_ms: {} }}", r.name, r.keep_old_ms)],
+                      about about("user", [&r.name]) }
+                delete_user(DeleteUserRequest) -> DeleteUserResponse { users.delete_user, needs OPERATOR, audit whole(r),
+                      about about("user", [&r.name]), accepts NOTHING }
                 list_users(ListUsersRequest) -> ListUsersResponse { users.list_users, needs OPERATOR }
                 who_am_i(WhoAmIRequest) -> WhoAmIResponse { users.who_am_i, needs ANY_USER }
-                create_token(CreateTokenRequest) -> CreateTokenResponse { users.create_token, needs OPERATOR, audit whole(r) }
+                create_token(CreateTokenRequest) -> CreateTokenResponse { users.create_token, needs OPERATOR, audit whole(r),
+                      about about("user", [&r.user]) }
                 revoke_token(RevokeTokenRequest) -> RevokeTokenResponse
-                    { users.revoke_token, needs OPERATOR, audit if token::is_id(&r.id) { whole(r) } else { whole(&Self::default()) } }
+                    { users.revoke_token, needs OPERATOR, audit if token::is_id(&r.id) { whole(r) } else { whole(&Self::default()) },
+                      accepts NOTHING }
                 create_acls(CreateAclsRequest) -> CreateAclsResponse
-                    { users.create_acls, needs OPERATOR, audit acl_audit_lines("CreateAcl", &r.acls) }
+                    { users.create_acls, needs OPERATOR, audit acl_audit_lines("CreateAcl", &r.acls),
+                      about about("user", r.acls.iter().map(|it| &it.user)), accepts NOTHING }
                 delete_acls(DeleteAclsRequest) -> DeleteAclsResponse
-                    { users.delete_acls, needs OPERATOR, audit acl_audit_lines("DeleteAcl", &r.acls) }
+                    { users.delete_acls, needs OPERATOR, audit acl_audit_lines("DeleteAcl", &r.acls),
+                      about about("user", r.acls.iter().map(|it| &it.user)), accepts NOTHING }
                 list_acls(ListAclsRequest) -> ListAclsResponse { users.list_acls, needs AUDITOR }
                 create_bindings(CreateBindingsRequest) -> CreateBindingsResponse
-                    { users.create_bindings, needs OPERATOR, audit binding_audit_lines("CreateBinding", &r.bindings) }
+                    { users.create_bindings, needs OPERATOR, audit binding_audit_lines("CreateBinding", &r.bindings),
+                      about about("principal", r.bindings.iter().map(|it| &it.principal)), accepts NOTHING }
                 delete_bindings(DeleteBindingsRequest) -> DeleteBindingsResponse
-                    { users.delete_bindings, needs OPERATOR, audit binding_audit_lines("DeleteBinding", &r.bindings) }
+                    { users.delete_bindings, needs OPERATOR, audit binding_audit_lines("DeleteBinding", &r.bindings),
+                      about about("principal", r.bindings.iter().map(|it| &it.principal)), accepts [Code::OpensData] }
                 list_bindings(ListBindingsRequest) -> ListBindingsResponse { users.list_bindings, needs AUDITOR }
             }
         }
@@ -417,7 +448,7 @@ macro_rules! implement {
         $service:ident {$(
             $method:ident($request:ident) -> $response:ident {
                 $($handler:ident $(($($argument:tt)*))?).+, needs $needs:expr
-                $(, audit $actions:expr)? $(, parts $parts:ident)?
+                $(, audit $actions:expr)? $(, about $subject:expr)? $(, accepts $codes:expr)? $(, parts $parts:ident)?
                 $(, repeats $key:expr)? $(, writes $bytes:expr)? $(, waits $wait:expr)? $(, lasts $longest:expr)?
             }
         )*}
@@ -433,6 +464,16 @@ macro_rules! implement {
             $(fn actions(&self) -> Vec<String> {
                 let $r = self;
                 Vec::from_iter($actions)
+            })?
+
+            $(fn subject(&self) -> Option<String> {
+                let $r = self;
+                Some($subject)
+            })?
+
+            $(fn accepts(&self) -> Option<Vec<Code>> {
+                let $r = self;
+                Some(Vec::from_iter($codes))
             })?
 
             $(fn repeat_key(&self) -> Option<Vec<u8>> {
@@ -469,13 +510,14 @@ macro_rules! implement {
                         action.ended(Some(&failure));
                         return Err(failure);
                     }
-                    let result = core$(.$handler $(($($argument)*))?)+(self, context).await;
+                    // Whether those are only planned.
+                    $(let $parts = self.dry_run;)?
+                    let result = core$(.$handler $(($($argument)*))?)+(self, action.context(context)).await;
                     $(if let Ok(response) = &result {
-                        action.ended_in_parts(response.$parts.iter().map(|part| part.reason.as_str()));
+                        action.ended_in_parts(&response.$parts, $parts);
                         return result;
                     })?
-                    action.ended(result.as_ref().err());
-                    result
+                    action.finish(result)
                 })
             }
         }

@@ -1,9 +1,13 @@
 //! Reads the configs of groups, and says which rights a change of group or broker configs needs.
 
 use super::{
-    access::{Need, Rule, rules::whole},
+    access::{
+        Need, Rule,
+        rules::{about, whole},
+    },
     local::LocalNode,
 };
+use imprint_node_base::finding::Code;
 use imprint_node_base::{
     access::{Principal, Resource, Right, rights::kind_name},
     config::{Settings, keys},
@@ -211,5 +215,13 @@ impl Rule for ChangeConfigs {
 
     fn actions(&self) -> Vec<String> {
         whole(self).into()
+    }
+
+    fn accepts(&self) -> Option<Vec<Code>> {
+        Some(vec![Code::LosesDeadLetters])
+    }
+
+    fn subject(&self) -> Option<String> {
+        (!self.groups.is_empty()).then(|| about("group", self.groups.keys()))
     }
 }

@@ -7,6 +7,7 @@
 //! entry     dispatch  observer  stalls
 //!           calls
 //!           front
+//!           changes
 //!           Core
 //! services  admin  operations
 //!           health
@@ -21,7 +22,7 @@
 //! node      configs  forwarded  reach  streams
 //!           local
 //!           access  batch_size  duties
-//!           found  parts
+//!           difference  found  guards  parts
 //! ```
 //!
 //! `node/tests/server/layering.rs` checks the imports against these rows. The one exception is `replicated/table.rs`, which names
@@ -47,9 +48,11 @@ mod base;
 pub mod batch_size;
 pub mod calls;
 mod carried;
+mod changes;
 pub mod configs;
 mod control;
 pub mod coordinator;
+mod difference;
 mod disk_guard;
 mod dispatch;
 pub(crate) mod duties;
@@ -57,6 +60,7 @@ mod fetch;
 pub mod forwarded;
 mod found;
 mod front;
+mod guards;
 mod health;
 mod hosted;
 mod local;
@@ -183,7 +187,7 @@ impl Core {
             queues: &queues,
         };
         let admin = Admin::new(&base, &retention, &compaction, &produce);
-        Arc::new(Self {
+        let core = Arc::new(Self {
             mirrors: mirrors::Mirrors::new(&base, &services),
             schemas,
             transactions: transactions::Transactions::new(&base, &produce, &coordinator),
@@ -205,6 +209,8 @@ impl Core {
             retention,
             compaction,
             parts,
-        })
+        });
+        core.control.set_judge(Arc::downgrade(&core) as _);
+        core
     }
 }

@@ -1,8 +1,66 @@
 //! Asks before something is destroyed: on a terminal the person, elsewhere nobody, so that a script
 //! has to say `--yes`.
 
+use super::context::Context;
 use super::exit::CliError;
+use super::output;
+use clap::Args;
+use imprint_node_base::finding::{Code, Finding};
+use imprint_node_base::support::btree;
 use std::io::{self, BufRead, IsTerminal, Write};
+
+/// The flags of every command that can ask.
+#[derive(Debug, Clone, Copy, Args)]
+pub struct Confirmation {
+    /// Show the result without changing anything
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Skip the confirmation
+    #[arg(long, short = 'y')]
+    pub yes: bool,
+}
+
+/// For a command that can meet a risk that it is not named for.
+#[derive(Debug, Clone, Default, Args)]
+pub struct Ignored {
+    /// Accept the risks with this code, which --yes does not; may be repeated
+    #[arg(long, value_name = "CODE", value_delimiter = ',', value_parser = risk)]
+    ignore: Vec<Code>,
+}
+
+fn risk(text: &str) -> Result<Code, String> {
+    Code::named(text.trim())
+        .filter(|code| code.is_risk())
+        .ok_or_else(|| {
+            let risks = Code::ALL.iter().filter(|code| code.is_risk());
+            format!(
+                "expected one of {}",
+                output::joined(risks.map(|code| code.name()), ", ")
+            )
+        })
+}
+
+impl Ignored {
+    /// The context whose calls accept these risks.
+    pub fn apply_to(&self, context: &Context) -> Context {
+        context.accepting(&Vec::from_iter(self.ignore.iter().map(|code| code.name())))
+    }
+
+    pub fn moves_keys(&self) -> bool {
+        self.ignore
+            .iter()
+            .any(|code| matches!(code, Code::MovesKeys | Code::SplitsKeys))
+    }
+
+    /// The flag that these risks still need, if any.
+    pub fn lacking<'a>(&self, risks: impl IntoIterator<Item = &'a Finding>) -> Option<String> {
+        let open = risks
+            .into_iter()
+            .filter(|risk| !self.ignore.iter().any(|code| code.is_of(risk)));
+        let codes = btree::set(open.map(|risk| &risk.code));
+        (!codes.is_empty()).then(|| format!("--ignore {}", output::joined(codes, ",")))
+    }
+}
 
 pub(super) fn can_ask() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()

@@ -69,6 +69,14 @@ impl Context {
         }
     }
 
+    /// The same context, whose calls accept the risks with these codes.
+    pub fn accepting(&self, codes: &[&str]) -> Context {
+        Context {
+            client: self.client.accepting(codes),
+            ..self.clone()
+        }
+    }
+
     /// The administrative calls.
     pub fn admin(&self) -> Admin {
         self.client.admin()

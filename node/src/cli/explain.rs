@@ -102,6 +102,25 @@ pub(super) fn facts_of(code: finding::Code) -> Vec<(&'static str, String)> {
             ("party", finding::party_name(party).to_owned()),
             ("remedy", code.remedy().to_owned()),
         ],
+        Kind::Risk {
+            kafka_goes_on,
+            accepted_by,
+        } => vec![
+            (
+                "accepted by",
+                if accepted_by.is_empty() {
+                    "`--ignore` only"
+                } else {
+                    accepted_by
+                }
+                .to_owned(),
+            ),
+            (
+                "through Kafka",
+                if kafka_goes_on { "goes on" } else { "refused" }.to_owned(),
+            ),
+        ],
+        Kind::Notice => vec![("severity", "warning".to_owned())],
         Kind::Switch(_) => vec![("can stop", stopped_steps(code))],
     }
 }

@@ -1,14 +1,17 @@
 //! Questions about a change. The server reviews it, the person answers, and the server carries out that plan or refuses.
 //!
-//! With `--yes` nothing is shown, so the commands make the change's own call instead.
+//! With `--yes` nothing is shown, so the commands make the change's own call, which the server judges by the same checks.
 
 use super::context::Context;
-use super::exit::CliError;
-use super::output::say;
+use super::exit::{CliError, several};
+use super::output::{self, say};
 use imprint_client::v1::{self, change::Kind};
 use imprint_client::{ClientError, Code};
 use imprint_node_base::failure::Reason;
+use imprint_node_base::finding::{self, Severity};
+use imprint_node_base::support::{escape, figure};
 use imprint_node_state::retention::format::size;
+use serde_json::{Value, json};
 
 /// Shows the review of a change, asks, and confirms it.
 pub async fn ask(context: &Context, change: Kind) -> Result<v1::ConfirmResponse, CliError> {
@@ -55,6 +58,62 @@ pub async fn delete_each(
     Ok(results)
 }
 
+/// Prints the review of each named change, and fails as the changes would. With `if_exists`, one whose subject is absent is left out.
+pub async fn dry_run(
+    context: &Context,
+    changes: Vec<(String, Kind)>,
+    if_exists: bool,
+) -> Result<(), CliError> {
+    let (count, mut values, mut text, mut failures) =
+        (changes.len(), Vec::new(), String::new(), Vec::new());
+    for (name, kind) in changes {
+        let review = match context
+            .admin()
+            .review(v1::Change { kind: Some(kind) })
+            .await
+        {
+            Ok(review) => review,
+            Err(error) if if_exists && error.code() == Code::NotFound => continue,
+            Err(error) => {
+                values.push(json!({ "name": name, "dry_run": true, "error": error.to_string() }));
+                failures.push((name, error.into()));
+                continue;
+            }
+        };
+        let facts = review.facts.iter().map(|fact| {
+            json!({ "name": fact.name, "count": fact.count.map(figure::to_json), "bytes": fact.bytes.map(figure::to_json), "text": fact.text })
+        });
+        values.push(json!({
+            "name": name,
+            "dry_run": true,
+            "facts": Value::from_iter(facts),
+            "warnings": review.warnings,
+            "findings": finding::to_json(&review.findings),
+            "error": null,
+        }));
+        let lines = review.facts.iter().map(line_of).chain(warnings_of(&review));
+        text.extend(lines.map(|line| escape::line(&line) + "\n"));
+    }
+    output::document(context.format, &Value::Array(values), || {
+        text + "nothing was changed\n"
+    })?;
+    several(count, failures, context.no_color)
+}
+
+/// A risk has its code.
+fn warnings_of(review: &v1::ReviewResponse) -> impl Iterator<Item = String> {
+    review.warnings.iter().map(|text| {
+        let mut risks = review
+            .findings
+            .iter()
+            .filter(|one| one.severity() == Severity::Risk);
+        match risks.find(|one| one.text == *text) {
+            Some(risk) => format!("warning: {text} [{}]", risk.code),
+            None => format!("warning: {text}"),
+        }
+    })
+}
+
 /// For a command that repeats its own dry run after the answer: fails unless `holds`.
 pub fn check_unchanged(holds: bool, what: &str) -> Result<(), CliError> {
     holds.then_some(()).ok_or_else(|| outdated(what))
@@ -75,7 +134,7 @@ async fn show_review(
     match &review {
         Ok(review) => {
             review.facts.iter().for_each(|fact| say(&line_of(fact)));
-            super::topic::warn(&review.warnings);
+            warnings_of(review).for_each(|line| say(&line));
         }
         Err(error) if error.code() == Code::Unimplemented => {
             return Err(CliError::Usage(context.about_cluster(

@@ -194,6 +194,12 @@ fn introduction(code: Code) -> &'static str {
              [`imprint cluster health`](../operations.md#health-checks) lists these, and exits with 4 for a problem. The party says whose it is:\n\
              the cluster's, or one client's, group's or tenant's. Health also has the findings of a switch that hold up a link, as problems."
         }
+        Kind::Risk { .. } => {
+            "## Risks of a change\n\n\
+             A change is [refused](../operations.md#risks-and-consent) unless each of its risks is accepted: by a command that is named for it,\n\
+             by its flag, by your answer on a terminal, or by `--ignore CODE`. Kafka's calls cannot pass a flag."
+        }
+        Kind::Notice => "## Warnings of a change\n\nThe change goes on.",
         Kind::Switch(_) => {
             "## A switch\n\n\
              `imprint mirror status`, and `--dry-run` of `move-group`, `promote` and `failover`, list [what a switch would lose](../mirroring.md#verify-and-promote),\n\
@@ -218,4 +224,18 @@ fn the_reference_pages_are_current() {
         let current = std::fs::read_to_string(&path).expect(name);
         assert!(current == page, "run the tests once with UPDATE_DOCS=1");
     }
+}
+
+#[test]
+fn every_command_that_can_ask_has_a_dry_run() {
+    fn check(command: &Command) {
+        let has = |flag| {
+            command
+                .get_arguments()
+                .any(|arg| arg.get_long() == Some(flag))
+        };
+        assert!(!has("yes") || has("dry-run"), "{}", command.get_name());
+        command.get_subcommands().for_each(check);
+    }
+    check(&Cli::command());
 }

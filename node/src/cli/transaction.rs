@@ -1,5 +1,6 @@
 //! `imprint transaction`.
 
+use super::confirm::Confirmation;
 use super::context::Context;
 use super::exit::CliError;
 use super::output::{self, or_dash, table};
@@ -26,9 +27,8 @@ pub enum TransactionCommand {
     Abort {
         /// Transactional ID
         id: String,
-        /// Skip the confirmation
-        #[arg(long, short = 'y')]
-        yes: bool,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
 }
 
@@ -42,7 +42,12 @@ pub async fn run(context: &Context, command: TransactionCommand) -> Result<(), C
             })
         }
         TransactionCommand::Describe { id } => describe(context, &id).await,
-        TransactionCommand::Abort { id, yes } => abort(context, &id, yes).await,
+        TransactionCommand::Abort { id, confirmation } if confirmation.dry_run => {
+            describe(context, &id).await
+        }
+        TransactionCommand::Abort { id, confirmation } => {
+            abort(context, &id, confirmation.yes).await
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! `imprint user`.
 
+use super::confirm::Confirmation;
 use super::context::Context;
 use super::exit::CliError;
 use super::output::{self, Table, table, yes_no};
@@ -60,9 +61,8 @@ pub enum UserCommand {
     Delete {
         /// User
         name: String,
-        /// Do not ask for confirmation
-        #[arg(long, short = 'y')]
-        yes: bool,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
     /// Create, list and revoke API tokens
     #[command(subcommand)]
@@ -207,13 +207,15 @@ pub async fn run(context: &Context, command: UserCommand) -> Result<(), CliError
             access.update_user(request).await?;
             (name, "updated")
         }
-        UserCommand::Delete { name, yes } => {
-            if yes {
+        UserCommand::Delete { name, confirmation } => {
+            let change = Kind::DeleteUser(v1::DeleteUserRequest { name: name.clone() });
+            if confirmation.dry_run {
+                return plan::dry_run(context, vec![(name, change)], false).await;
+            } else if confirmation.yes {
                 access.delete_user(&name).await?;
             } else {
                 context.need_terminal(&format!("Delete user {name}?"))?;
-                let request = v1::DeleteUserRequest { name: name.clone() };
-                plan::ask(context, Kind::DeleteUser(request)).await?;
+                plan::ask(context, change).await?;
             }
             (name, "deleted")
         }

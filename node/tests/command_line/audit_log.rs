@@ -102,3 +102,43 @@ fn failed_partitions_and_resets_by_kafka_tools_are_audited() {
     }
     assert!(!log.contains("(\"t\", 0, 72)"), "{log}");
 }
+
+#[test]
+fn a_line_has_what_changed_and_what_was_accepted_or_refused() {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let kafka = loopback(dev::ports(1, true).unwrap()[0].client);
+    let mut serve = imprint(&["serve", "--set", &format!("kafka.listeners={kafka}")]);
+    let node = Served::start(serve.stderr(log.reopen().unwrap()));
+    let input = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&input, "a\nb\nc\n").unwrap();
+    for line in [
+        "topic create t --set retention_ms=1d",
+        "topic create dead",
+        &format!("produce t --file {}", input.path().display()),
+        "group seek g t --to 1 -y",
+        "group seek g t --to 3 -y",
+        "group configure q --dead-letter dead",
+        "topic delete dead -y",
+        "topic alter t --set retention_ms=2d",
+        "user create ann",
+    ] {
+        let mut command = imprint(&Vec::from_iter(line.split(' ')));
+        let command = command.env("IMPRINT_NEW_PASSWORD", "correct horse");
+        command
+            .env("IMPRINT_SERVER", loopback(node.ports.client))
+            .output()
+            .unwrap();
+    }
+    let mut kafka = TcpStream::connect(&kafka).unwrap();
+    eventually!(blocking, "the offset is committed", commit(&mut kafka, 2));
+    for fields in [
+        r#"action="SeekGroup" subject="group g" before=["t/0=1"] after=["t/0=3"] accepted="skips-messages""#,
+        r#"accepted="deletes-topic" refused="loses-dead-letters""#,
+        r#"action="UpdateTopic" subject="topic t" before=["retention_ms=86400000"] after=["retention_ms=172800000"]"#,
+        r#"action="CreateUser" subject="user ann" after=["password of ann=set", "user=ann"]"#,
+        r#"action="OffsetCommit" subject="group g" before=["t/0=3"] after=["t/0=2"] accepted="repeats-messages""#,
+    ] {
+        until_logged(log.path(), fields);
+    }
+    assert!(!std::fs::read_to_string(&log).unwrap().contains("horse"));
+}

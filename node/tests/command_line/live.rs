@@ -1,6 +1,7 @@
 //! Everyday commands against real nodes.
 
 mod apply;
+mod changes;
 mod clients;
 mod cluster_file;
 mod consuming;
@@ -23,7 +24,7 @@ mod support_bundle;
 mod tenants;
 
 use super::*;
-use imprint_node_base::config::{NodeConfig, Settings};
+use imprint_node_base::config::Settings;
 use imprint_node_server::dev::{self, DevCluster};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -46,9 +47,11 @@ impl Live {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let dir = TempDir::new().unwrap();
         let configs = dev::configs(dir.path(), ports).into_iter();
-        let configs = configs.map(|config| NodeConfig {
-            settings: Settings::from_pairs(settings).unwrap(),
-            ..config
+        let configs = configs.map(|mut config| {
+            config.settings = Settings::from_pairs(settings).unwrap();
+            // Beside a build, a sync can take over a second, which health rightly reports as a slow disk.
+            config.storage.slow_sync = Duration::from_secs(15);
+            config
         });
         imprint_node_base::file_limit::raise();
         // Nodes wait for each other without a limit.
@@ -107,7 +110,9 @@ impl Live {
 
     fn pipe(&self, line: &str, input: &str) -> String {
         let output = self.run(line, input);
-        assert_eq!(status(&output), 0, "{line}: {}", stderr(&output));
+        // Health prints its findings to stdout.
+        let printed = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(status(&output), 0, "{line}: {}{printed}", stderr(&output));
         String::from_utf8(output.stdout).unwrap()
     }
 

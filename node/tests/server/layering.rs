@@ -320,7 +320,6 @@ fn only_the_listed_files_extend_core() {
         "front/describe_node.rs",
         "front/keys.rs",
         "front/mod.rs",
-        "front/moved_keys.rs",
         "front/partitions.rs",
         "front/rights.rs",
         "front/streams.rs",

@@ -14,5 +14,5 @@ pub mod scram;
 pub mod token;
 pub mod users;
 
-pub use principal::{AuthMethod, Login, Principal};
+pub use principal::{ANONYMOUS, AuthMethod, Login, Principal};
 pub use rights::{Part, Resource, Right};

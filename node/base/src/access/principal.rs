@@ -16,7 +16,7 @@ use std::{
 };
 
 /// Kafka's name for a client that has not logged in.
-const ANONYMOUS: &str = "ANONYMOUS";
+pub const ANONYMOUS: &str = "ANONYMOUS";
 
 /// What is known about a client.
 #[derive(Debug, Clone, Default)]

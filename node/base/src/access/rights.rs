@@ -177,7 +177,8 @@ impl<'a> Resource<'a> {
         }
     }
 
-    fn name(self) -> &'a str {
+    /// Empty for the cluster.
+    pub fn name(self) -> &'a str {
         match self {
             Self::Cluster | Self::Everything | Self::Backup | Self::BackupOf(_) | Self::Users => "",
             Self::Topic(name)

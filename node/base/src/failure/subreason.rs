@@ -105,8 +105,10 @@ subreasons! {
     NotRestoring = "NOT_RESTORING", FailedPrecondition, InvalidArgument;
     /// The topic has the setting `protected=true`, and the call could delete records or replicas. Nothing was changed.
     TopicProtected = "TOPIC_PROTECTED", FailedPrecondition, InvalidArgument;
-    /// The call would lose, skip or reorder data, and the request does not accept that. The message says what, and names the flag. Nothing was changed.
+    /// The call would lose, skip, reorder or expose data, and the request does not accept that. The message says what, and names the flag. Nothing was changed.
     ConfirmationRequired = "CONFIRMATION_REQUIRED", FailedPrecondition, InvalidArgument;
+    /// The change is made, and takes access away, but a node is down or cut off. If that node runs, it allows the former access until it is back.
+    NodeUnconfirmed = "NODE_UNCONFIRMED", DeadlineExceeded, OutcomeUnknownDeadline;
     /// No tenant has that prefix.
     TenantNotFound = "TENANT_NOT_FOUND", NotFound, InvalidArgument;
     /// The topic's tenant does not allow that many partitions, that number of replicas or that setting. Nothing was changed.

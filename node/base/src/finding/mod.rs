@@ -16,6 +16,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Display,
 };
+use xxhash_rust::xxh3::xxh3_64;
 
 /// Subjects that a list names for one code. The last of them counts the rest.
 const MAX_PER_CODE: usize = 20;
@@ -24,6 +25,15 @@ const MAX_PER_CODE: usize = 20;
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Kind {
     Health(Severity, Party),
+    /// A change is refused unless this is accepted.
+    Risk {
+        /// Kafka's calls cannot pass a flag. They go on only where Kafka does the same.
+        kafka_goes_on: bool,
+        /// What accepts it beside `--ignore`.
+        accepted_by: &'static str,
+    },
+    /// A change goes on, and says so.
+    Notice,
     /// With the steps that it can stop.
     Switch(&'static [(SwitchStep, Flag)]),
 }
@@ -38,9 +48,11 @@ impl Code {
     pub fn about(self, subject: impl Display, text: impl Into<String>) -> Finding {
         let (severity, party) = match self.kind() {
             Kind::Health(severity, party) => (severity, party),
+            Kind::Risk { .. } => (Severity::Risk, Party::Cluster),
+            Kind::Notice => (Severity::Warning, Party::Cluster),
             Kind::Switch(_) => (Severity::Problem, Party::Cluster),
         };
-        Finding {
+        let found = Finding {
             code: self.name().to_owned(),
             subject: subject.to_string(),
             severity: severity.into(),
@@ -48,7 +60,12 @@ impl Code {
             text: text.into(),
             remedy: self.remedy().to_owned(),
             ..Finding::default()
-        }
+        };
+        resting_on(found, "")
+    }
+
+    pub fn is_risk(self) -> bool {
+        matches!(self.kind(), Kind::Risk { .. })
     }
 
     pub fn about_node(self, node: impl Display, text: impl Into<String>) -> Finding {
@@ -66,6 +83,15 @@ impl Code {
     pub fn is_of(self, finding: &Finding) -> bool {
         finding.code == self.name()
     }
+}
+
+/// Makes it another risk than one with the same code and subject. `basis` holds no amount, since those never stand still.
+pub fn resting_on(mut finding: Finding, basis: &str) -> Finding {
+    if finding.severity() == Severity::Risk {
+        finding.digest =
+            xxh3_64(format!("{:?}", [&finding.code, &finding.subject, basis]).as_bytes());
+    }
+    finding
 }
 
 pub fn with_figure(mut finding: Finding, name: &str, figure: Figure) -> Finding {

@@ -10,6 +10,20 @@ const WARNING: Kind = Kind::Health(Severity::Warning, Party::Cluster);
 const CLIENT_PROBLEM: Kind = Kind::Health(Severity::Problem, Party::Client);
 const CLIENT_WARNING: Kind = Kind::Health(Severity::Warning, Party::Client);
 
+const fn kafka_goes_on(accepted_by: &'static str) -> Kind {
+    Kind::Risk {
+        kafka_goes_on: true,
+        accepted_by,
+    }
+}
+
+const fn kafka_refused(accepted_by: &'static str) -> Kind {
+    Kind::Risk {
+        kafka_goes_on: false,
+        accepted_by,
+    }
+}
+
 macro_rules! switch {
     ($($step:ident: $flag:ident),*) => {
         Kind::Switch(&[$((SwitchStep::$step, Flag::$flag)),*])
@@ -255,6 +269,58 @@ codes! {
     VolumeAwaited = "volume-awaited", PROBLEM,
         "A node's volume was retired, and the node has not returned.",
         "Start it on an empty data directory.";
+
+    DeletesMessages = "deletes-messages", kafka_goes_on("`topic trim`; `topic alter --yes`"),
+        "Stored messages go now, or sooner than before.",
+        "pass --yes (accept_deletion in gRPC)";
+    DeletesTopic = "deletes-topic", kafka_goes_on("`topic delete`; `--prune`, if it is empty"),
+        "A topic goes, with its messages and the offsets in it.";
+    DropsJobs = "drops-jobs", kafka_goes_on(""),
+        "A queue goes, and with it the record of its kept messages.",
+        "pass --ignore drops-jobs, or first run `imprint group retry`";
+    ForgetsSooner = "forgets-sooner", kafka_goes_on("`cluster config --yes`"),
+        "A lower setting of the cluster deletes groups, producers or transactional ids, or gives up on jobs.",
+        "pass --yes (accept_risks in gRPC)";
+    HasReaders = "has-readers", kafka_goes_on("`topic delete`"),
+        "A topic goes that a consumer group or a queue reads.";
+    LimitsNobody = "limits-nobody", kafka_goes_on("`cluster config --yes`"),
+        "A limit on connections names a user who is not stored, and may be misspelt.",
+        "pass --yes (accept_risks in gRPC)";
+    LosesDeadLetters = "loses-dead-letters", kafka_goes_on("`group configure`"),
+        "A queue stays, and its dead-letter topic or that setting goes.",
+        "pass --ignore loses-dead-letters, or first run `imprint group configure --dead-letter`";
+    LosesLimit = "loses-limit", kafka_refused("`tenant delete`"),
+        "Topics stay, and their tenant goes.";
+    LosesProtection = "loses-protection", kafka_goes_on("`protected=false`"),
+        "A topic is no longer protected.";
+    MovesKeys = "moves-keys", kafka_refused("`--move-keys`"),
+        "Keys change their partition under a queue's key order, in a protected topic, or by another partitioner.",
+        "pass --move-keys to `imprint topic alter` or `apply` (move_keys in gRPC)";
+    OpensCopy = "opens-copy", kafka_goes_on(""),
+        "Someone can read a restored topic who cannot read its original, or the dead letters of a topic that is denied to them.",
+        "pass --ignore opens-copy, or first deny them the copy with `imprint acl deny`";
+    OpensData = "opens-data", kafka_goes_on("`acl unbind`"),
+        "A denial goes, so that someone can read or change what exists.";
+    RepeatsMessages = "repeats-messages", kafka_goes_on("`group seek`, `group reset`"),
+        "A consumer group or a queue gets finished messages again.";
+    ReusesName = "reuses-name", kafka_goes_on("`user create --reuse-name`"),
+        "A new user has the name of a deleted one, whose client certificates then work again.",
+        "revoke them and pass --reuse-name to `imprint user create` (reuse_name in gRPC)";
+    SkipsMessages = "skips-messages", kafka_goes_on("`group seek`, `group reset`"),
+        "A consumer group or a queue passes over unread messages.";
+    SplitsKeys = "splits-keys", kafka_goes_on("`--move-keys`"),
+        "A compacted topic's keys are in several partitions, so compaction keeps old values.",
+        "pass --move-keys to `imprint topic alter` or `apply` (move_keys in gRPC)";
+    TurnsLoginsOff = "turns-logins-off", kafka_refused("`cluster config --yes`"),
+        "Anyone who reaches a node can read and delete all data.",
+        "pass --yes (accept_risks in gRPC)";
+
+    NoEffect = "no-effect", Kind::Notice,
+        "A topic gets a retention limit that its cleanup policy ignores.";
+    SettingsStay = "settings-stay", Kind::Notice,
+        "A queue is deleted, and its dead-letter topic keeps it listed.";
+    StillGranted = "still-granted", Kind::Notice,
+        "A right is revoked, and another one still gives that access.";
 
     AbortedTransaction = "aborted-transaction", switch!(Promote: AcceptAborted),
         "The source has aborted a transaction that a promotion waited for. Its records are on neither side.";

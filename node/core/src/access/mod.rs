@@ -8,6 +8,7 @@
 mod audit;
 mod connections;
 mod export;
+mod exposure;
 mod passwords;
 mod producers;
 mod quota;
@@ -15,8 +16,9 @@ pub(super) mod rules;
 mod setup;
 mod staleness;
 
-pub use audit::Action;
+pub use audit::{Action, Part};
 pub(super) use export::ExportFilter;
+pub(super) use exposure::Probe;
 pub(super) use passwords::anonymous;
 pub(super) use producers::{AuthorizedProducers, ProducerUse};
 pub use quota::Direction;
@@ -80,20 +82,29 @@ impl Access {
         }
     }
 
-    /// Admits a request: checks its rule and its user's write quota. The caller reports the result to the [`Action`].
+    /// Admits a request: checks its rule and its user's write quota. The caller runs it in the [`Action`]'s context, and reports the result.
     pub fn admit(&self, request: &dyn Rule, context: &CallContext) -> Result<Action, Failure> {
-        let Some(principal) = context.principal() else {
-            return Ok(Action::default());
-        };
-        self.check(context, &request.needs(principal))?;
-        if self.is_required() {
-            self.take_write_quota(context, request.written_bytes())?;
+        if let Some(principal) = context.principal() {
+            self.check_for(Some(request), context, &request.needs(principal))?;
+            if self.is_required() {
+                self.take_write_quota(context, request.written_bytes())?;
+            }
         }
-        Ok(self.begin_audit(principal, request, request.actions()))
+        let judged = request.accepts().map(|codes| context.judged(codes));
+        Ok(self.begin_audit(request, request.actions(), judged, context))
     }
 
     /// Refuses a caller whose login has ended or who lacks one of the rights, and logs that.
     pub fn check(&self, context: &CallContext, needs: &[Need<'_>]) -> Result<(), Failure> {
+        self.check_for(None, context, needs)
+    }
+
+    fn check_for(
+        &self,
+        request: Option<&dyn Rule>,
+        context: &CallContext,
+        needs: &[Need<'_>],
+    ) -> Result<(), Failure> {
         let Some(principal) = context.principal() else {
             return Ok(());
         };
@@ -107,8 +118,10 @@ impl Access {
             return Err(Failure::new(Reason::NotReady, message));
         }
         self.check_settings_known(principal, needs)?;
-        self.decide(principal, needs)
-            .map_err(|failure| self.audit.refused(principal, failure))?;
+        self.decide(principal, needs).inspect_err(|failure| {
+            self.audit
+                .refused_request(principal, request, needs, failure);
+        })?;
         // Every request of a consumer or a worker needs this right, in either protocol.
         for need in needs {
             if let (Right::Read, Resource::Group(group)) = *need {

@@ -13,6 +13,8 @@ use imprint_node_base::access::{
     rights::describe,
     users::MAX_ACLS_PER_USER,
 };
+use imprint_node_base::finding::Code;
+use imprint_node_base::support::{btree, list::abridged};
 use imprint_proto::v1;
 
 pub type Need<'a> = (Right, Resource<'a>);
@@ -27,6 +29,16 @@ pub trait Rule: Sync {
         Vec::new()
     }
 
+    /// For a request whose change is judged: the risks that it is named for, or has a flag for.
+    fn accepts(&self) -> Option<Vec<Code>> {
+        None
+    }
+
+    /// What the audit line is about, if that is not the first resource that it needs.
+    fn subject(&self) -> Option<String> {
+        None
+    }
+
     /// For an action that applications make routinely: what two requests share if the second only repeats the first.
     fn repeat_key(&self) -> Option<Vec<u8>> {
         None
@@ -36,6 +48,24 @@ pub trait Rule: Sync {
     fn written_bytes(&self) -> u64 {
         0
     }
+}
+
+pub(crate) const NOTHING: [Code; 0] = [];
+pub(crate) const MOVED_KEYS: [Code; 2] = [Code::MovesKeys, Code::SplitsKeys];
+pub(crate) const OF_SETTINGS: [Code; 3] = [
+    Code::ForgetsSooner,
+    Code::LimitsNobody,
+    Code::TurnsLoginsOff,
+];
+
+pub(crate) fn flagged<const N: usize>(flag: bool, codes: [Code; N]) -> impl Iterator<Item = Code> {
+    codes.into_iter().filter(move |_| flag)
+}
+
+/// Such as `user alice, bob and 3 more`.
+pub(crate) fn about(kind: &str, names: impl IntoIterator<Item: ToString>) -> String {
+    let names = btree::set(names.into_iter().map(|name| name.to_string()));
+    format!("{kind} {}", abridged(names.into_iter(), 5))
 }
 
 pub(crate) const ANY_USER: [Need<'static>; 0] = [];

@@ -1,7 +1,7 @@
 //! Commits a new topic, and checks that the nodes can take new partitions.
 
 use super::{Admin, topics::invalid};
-use crate::control::refusal;
+use crate::{control::refusal, difference::topic_edits};
 use imprint_node_base::{failure::Failure, file_limit, request::CallContext};
 use imprint_node_state::controller::{
     Answer, Command, ControllerState, DEFAULT_REPLICATION, TopicRecord, Verdict,
@@ -53,8 +53,11 @@ impl Admin {
         let (Verdict::Done, Some(topic)) = (answer.verdict, answer.topic.clone()) else {
             return Err(refusal(answer));
         };
-        if !dry_run && let Some(warning) = redundancy::warning(&topic.name, topic.replication) {
-            tracing::warn!("{warning}");
+        if !dry_run {
+            context.outcome(|outcome| outcome.verdict.edits = topic_edits(None, Some(&topic)));
+            if let Some(warning) = redundancy::warning(&topic.name, topic.replication) {
+                tracing::warn!("{warning}");
+            }
         }
         Ok(Arc::new(topic))
     }

@@ -10,31 +10,30 @@ use crate::routing::{
 };
 use imprint_node_base::{
     access::{Resource, Right},
-    failure::{Failure, Subreason},
+    failure::Failure,
     request::CallContext,
     support::units::format_duration,
 };
 use imprint_node_state::{
     controller::{
-        ControllerState, TopicRecord, UpdateTopic,
-        deleting::{Cause, can_delete},
+        ControllerState, TopicRecord,
+        deleting::Cause,
         protection::is_protected,
-        settings::{PROTECTED, Settings, TopicSettings},
+        settings::{DELETE_RETENTION_MS, MIN_COMPACTION_LAG_MS, Settings, TopicSettings},
     },
     forward::calls::Op,
     retention::{Retention, format::size},
 };
 use imprint_proto::{
     ids::NodeId,
-    v1::{self, position::At},
+    v1::{self, Figure, Missing, position::At},
 };
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout_at;
 
 /// A change does not wait longer for its amounts: it may be what frees a full disk.
 const COUNTED_WITHIN: Duration = Duration::from_secs(3);
-/// Nor does an accepted one for this node to learn the topic's latest settings.
-const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(1);
+
 /// Messages that expire this soon count as deleted by the change. It is the default time between retention's checks.
 const AT_ONCE: Duration = Duration::from_secs(30);
 
@@ -44,15 +43,8 @@ pub(crate) struct DeletingChange {
     pub limit: String,
     /// Completes "this deletes".
     pub what: String,
-    /// Whether some of them are stored now, or may be.
-    pub affects_stored: bool,
-}
-
-impl DeletingChange {
-    pub fn warning(&self, topic: &str) -> Option<String> {
-        self.affects_stored
-            .then(|| format!("in topic {topic}, this deletes {}", self.what))
-    }
+    /// The most that it deletes of what is stored now.
+    pub messages: Figure,
 }
 
 #[derive(Clone, Copy)]
@@ -78,12 +70,17 @@ struct Amount {
 impl Limit {
     /// The limits that the change makes stricter.
     fn stricter(state: &ControllerState, topic: &TopicRecord, after: &Settings) -> Vec<Self> {
-        let rules = state.deleting_rules(topic, after);
+        let mut rules = state.deleting_rules(topic, after);
         let Retention { bytes, age_us } = Retention::of(after);
-        let compaction = match TopicSettings::of(&topic.settings).is_compacted() {
-            true => Self::EarlierCompaction,
-            false => Self::Compaction,
-        };
+        let mut compaction = Self::Compaction;
+        if TopicSettings::of(&topic.settings).is_compacted() {
+            // Only these promise to keep a message. Without them, a pass may remove a replaced one at any time.
+            let promises = [DELETE_RETENTION_MS.name, MIN_COMPACTION_LAG_MS.name];
+            rules.retain(|rule| {
+                rule.cause != Cause::Compaction || promises.contains(&rule.row.name)
+            });
+            compaction = Self::EarlierCompaction;
+        }
         let limits = [
             (Cause::Age, age_us.map(Duration::from_micros).map(Self::Age)),
             (Cause::Size, bytes.map(Self::Bytes)),
@@ -162,50 +159,17 @@ impl Limit {
         DeletingChange {
             limit: self.messages(),
             what: self.messages() + &amount,
-            affects_stored: sum.deleted > 0 || unknown > 0,
+            messages: match unknown {
+                0 => Figure::exact(sum.deleted),
+                _ => Figure::unknown(Missing::Unavailable),
+            },
         }
     }
 }
 
 impl Admin {
-    /// What a change that is about to be proposed would delete. Refuses it if that includes stored messages, unless `is_accepted`.
-    pub(super) async fn deletions_by(
-        &self,
-        update: &UpdateTopic,
-        is_accepted: bool,
-        context: &CallContext,
-    ) -> Result<Vec<DeletingChange>, Failure> {
-        let mut names = update.set.keys().chain(&update.unset);
-        if !names.any(|name| can_delete(name) || name == PROTECTED.name) {
-            return Ok(Vec::new());
-        }
-        if is_accepted {
-            let brief = context.within(CAUGHT_UP_WITHIN.min(context.left() / 8));
-            _ = timeout_at(brief.deadline, self.router.catch_up_with_controller(&brief)).await;
-        } else {
-            // Against outdated settings, a lower limit can look like a higher one.
-            self.node.check_formed()?;
-            self.router.current_state(context).await?;
-        }
-        let deletions = match self.try_update(update.clone()) {
-            Ok((before, after)) => self.deletions(&before, &after.settings, context).await,
-            Err(_) if is_accepted => Vec::new(),
-            Err(failure) => return Err(failure),
-        };
-        let stored = deletions.iter().filter(|one| one.affects_stored);
-        let stored = Vec::from_iter(stored.map(|one| one.what.as_str()));
-        if is_accepted || stored.is_empty() {
-            return Ok(deletions);
-        }
-        Err(Subreason::ConfirmationRequired.failure(format!(
-            "in topic {}, this deletes {}. To accept that, pass --yes (accept_deletion in gRPC)",
-            update.name,
-            stored.join(", and ")
-        )))
-    }
-
     /// What `topic` loses with the settings `after`.
-    pub(super) async fn deletions(
+    pub(crate) async fn deletions(
         &self,
         topic: &Arc<TopicRecord>,
         after: &Settings,
@@ -220,7 +184,7 @@ impl Admin {
             let hidden = |limit: Limit| DeletingChange {
                 limit: limit.messages(),
                 what: limit.messages() + "; the amount needs the describe right on the topic",
-                affects_stored: true,
+                messages: Figure::unknown(Missing::Hidden),
             };
             return limits.into_iter().map(hidden).collect();
         }

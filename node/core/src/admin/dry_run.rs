@@ -1,6 +1,6 @@
 //! Validates a change to a topic by applying it to a copy of the controller's state.
 
-use super::{Admin, deletions::DeletingChange, topics::invalid};
+use super::{Admin, topics::invalid};
 use crate::control::refusal;
 use imprint_node_base::{failure::Failure, request::CallContext};
 use imprint_node_state::controller::{
@@ -27,37 +27,6 @@ impl Admin {
             .commit_topic(request, Vec::new(), true, context)
             .await?;
         Ok(self.create_response(&topic, context))
-    }
-
-    /// Answers as [`Admin::update_topic`] would if the deletion were accepted.
-    pub async fn preview_topic_update(
-        &self,
-        request: v1::PreviewTopicUpdateRequest,
-        context: &CallContext,
-    ) -> Result<v1::UpdateTopicResponse, Failure> {
-        let v1::PreviewTopicUpdateRequest { name, set, unset } = request;
-        let request = v1::UpdateTopicRequest {
-            name,
-            set,
-            unset,
-            ..Default::default()
-        };
-        let (_, after, deletions) = self.preview_update(request, context).await?;
-        Ok(self.update_response(&after, deletions, context))
-    }
-
-    /// The topic before and after the change, and what that deletes.
-    pub(crate) async fn preview_update(
-        &self,
-        request: v1::UpdateTopicRequest,
-        context: &CallContext,
-    ) -> Result<(Arc<TopicRecord>, TopicRecord, Vec<DeletingChange>), Failure> {
-        let update = self.update_command(request, context).await?;
-        self.node.check_formed()?;
-        Box::pin(self.router.catch_up_with_controller(context)).await?;
-        let (before, after) = self.try_update(update)?;
-        let deletions = Box::pin(self.deletions(&before, &after.settings, context)).await;
-        Ok((before, after, deletions))
     }
 
     /// The topic before and after the change, unless that is refused.

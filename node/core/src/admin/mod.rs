@@ -24,7 +24,7 @@ mod trim;
 pub(crate) mod verification;
 mod verify;
 
-pub(super) use topics::to_wire;
+pub(super) use topics::{to_wire, update_response};
 
 use super::{Base, control::Control, local::LocalNode, produce::Produce, routing::Router};
 use imprint_node_state::{compaction::Board, disk_space::RoomBoard, retention::RetentionState};

@@ -35,11 +35,15 @@ impl Admin {
                 return Err(Failure::new(Reason::NotUsableYet, message));
             }
         }
+        let (memory, key_warnings) = (
+            replica_memory_warning(&self.node, &topic, context),
+            context.verdict().texts(),
+        );
         Ok(v1::AddPartitionsResponse {
             topic: Some(to_wire(&topic)),
             previous_total,
-            warnings: Vec::from_iter(replica_memory_warning(&self.node, &topic, context)),
-            key_warnings: Vec::new(),
+            warnings: memory.into_iter().chain(key_warnings.clone()).collect(),
+            key_warnings,
         })
     }
 
@@ -88,6 +92,9 @@ impl Admin {
                 .mutate_or_preview(add, dry_run, context)
                 .await?
         };
+        for risk in context.verdict().risks().filter(|_| !dry_run) {
+            tracing::warn!("{}", risk.text);
+        }
         let topic = envelope::decode(reply).map_err(Failure::outcome_unknown)?;
         Ok((topic, previous_total))
     }

@@ -1,11 +1,13 @@
 //! Topics: create, get, list, update, delete.
 
-use super::{Admin, deletions::DeletingChange};
+use super::Admin;
 use crate::{
     control::refusal,
     health::capacity::replica_memory_warning,
     routing::lookup::{all_partitions, check_not_internal},
 };
+use imprint_node_base::change;
+use imprint_node_base::finding::Code;
 use imprint_node_base::{
     access::{Resource, Right},
     config::{self, keys},
@@ -78,9 +80,11 @@ impl Admin {
         self.control.wait_all_registered(context).await?;
         // The topic keeps the defaults, so they must be current.
         Box::pin(self.router.catch_up_with_controller(context)).await?;
-        self.write_out_tenant_defaults(&request.name, &mut settings);
-        settings.retain(|_, value| *value != settings::UNSET);
-        Self::write_out_defaults(&self.node.settings, &mut settings);
+        Self::write_out_all_defaults(
+            (&self.node.controller(), &self.node.settings),
+            &request.name,
+            &mut settings,
+        );
         self.need_bucket("settings", &settings, context).await?;
         self.need_features(&settings, &[], context).await?;
         Box::pin(self.await_initial_features(context)).await;
@@ -89,7 +93,7 @@ impl Admin {
         let mut token = [0; 16];
         self.entropy.fill(&mut token);
         Ok(CreateTopic {
-            replication: self.replication_for(&request.name, request.replication),
+            replication: self.replication_for(&request.name, request.replication, context),
             name: request.name,
             partitions: request.partitions,
             settings,
@@ -110,14 +114,20 @@ impl Admin {
         }
     }
 
-    fn write_out_tenant_defaults(&self, name: &str, topic: &mut settings::Settings) {
-        let state = self.node.controller();
+    /// Those of the tenant, and then those of the cluster.
+    pub(crate) fn write_out_all_defaults(
+        (state, cluster): (&ControllerState, &config::Settings),
+        name: &str,
+        topic: &mut settings::Settings,
+    ) {
         let tenant = state.sections.tenants.of(name);
         for (setting, value) in tenant.into_iter().flat_map(|it| &it.spec.defaults) {
             topic
                 .entry(setting.clone())
                 .or_insert_with(|| value.clone());
         }
+        topic.retain(|_, value| *value != settings::UNSET);
+        Self::write_out_defaults(cluster, topic);
     }
 
     pub(crate) fn write_out_defaults(cluster: &config::Settings, topic: &mut settings::Settings) {
@@ -148,38 +158,49 @@ impl Admin {
         settings::write_out_roll(topic, cluster.get(keys::STORAGE_SEGMENT_BYTES));
     }
 
-    fn replication_for(&self, name: &str, requested: u32) -> u32 {
+    fn replication_for(&self, name: &str, requested: u32, context: &CallContext) -> u32 {
         let of_tenant = u64::from(self.node.controller().tenant_min_replication(name));
         let least = of_tenant.max(self.node.settings.get(keys::TOPICS_MIN_REPLICATION));
         if requested == 0 && least > self.node.controller().default_replication().max(1) as u64 {
             return least as u32;
         }
+        let (key, state) = (keys::TOPICS_RAISE_TWO_REPLICAS, self.node.controller());
+        let is_chosen = self.node.settings.is_given(key)
+            || state.sections.cluster_settings.set.contains_key(key.path);
         let raises = requested == 2
-            && self.node.settings.get(keys::TOPICS_RAISE_TWO_REPLICAS)
-            && self.node.controller().placeable_nodes().len() >= 3;
+            && (self.node.settings.get(key) || context.is_kafka && !is_chosen)
+            && state.placeable_nodes().len() >= 3;
         if raises { 3 } else { requested }
+    }
+
+    pub(crate) fn checked_update(
+        &self,
+        request: &v1::UpdateTopicRequest,
+    ) -> Result<UpdateTopic, Failure> {
+        check_not_internal(&request.name)?;
+        let set = request.set.clone().into_iter().collect();
+        let change = settings::Change::check(&set, &request.unset).map_err(invalid)?;
+        settings::check_units("set", &set).map_err(invalid)?;
+        self.check_batch_bytes("set", &change.set)?;
+        let settings::Change { set, unset } = change.write_out_roll(self.node.segment_bytes());
+        Ok(UpdateTopic {
+            name: request.name.clone(),
+            set,
+            unset,
+        })
     }
 
     pub(crate) async fn update_command(
         &self,
-        request: v1::UpdateTopicRequest,
+        request: &v1::UpdateTopicRequest,
         context: &CallContext,
     ) -> Result<UpdateTopic, Failure> {
         self.node.check_not_stopping()?;
-        check_not_internal(&request.name)?;
-        let set = request.set.into_iter().collect();
-        let change = settings::Change::check(&set, &request.unset).map_err(invalid)?;
-        settings::check_units("set", &set).map_err(invalid)?;
-        self.check_batch_bytes("set", &change.set)?;
-        let change = change.write_out_roll(self.node.segment_bytes());
-        self.need_bucket("set", &change.set, context).await?;
-        self.need_features(&change.set, &change.unset, context)
+        let update = self.checked_update(request)?;
+        self.need_bucket("set", &update.set, context).await?;
+        self.need_features(&update.set, &update.unset, context)
             .await?;
-        Ok(UpdateTopic {
-            name: request.name,
-            set: change.set,
-            unset: change.unset,
-        })
+        Ok(update)
     }
 
     /// Fails unless every replica of the controller knows these settings.
@@ -293,16 +314,14 @@ impl Admin {
         request: v1::UpdateTopicRequest,
         context: &CallContext,
     ) -> Result<v1::UpdateTopicResponse, Failure> {
-        let is_accepted = request.accept_deletion;
-        let update = self.update_command(request, context).await?;
-        // Counted first, since retention may act at once.
-        let deletions = Box::pin(self.deletions_by(&update, is_accepted, context)).await?;
+        let update = self.update_command(&request, context).await?;
         let topic = Box::pin(self.commit_update(update, context)).await?;
-        for warning in deletions.iter().filter_map(|one| one.warning(&topic.name)) {
-            tracing::info!("{warning}");
-        }
+        let verdict = context.verdict();
+        verdict
+            .risks()
+            .for_each(|risk| tracing::info!("{}", risk.text));
         self.wait_updated(&topic, context).await;
-        Ok(self.update_response(&topic, deletions, context))
+        Ok(update_response(&topic, verdict))
     }
 
     /// Enforces the part of a topic's protection that the controller's replicas do not.
@@ -327,23 +346,6 @@ impl Admin {
         }
         let command = Command::UpdateTopic(update);
         self.control.change_topic(&command, context).await
-    }
-
-    pub(super) fn update_response(
-        &self,
-        topic: &TopicRecord,
-        deletions: Vec<DeletingChange>,
-        context: &CallContext,
-    ) -> v1::UpdateTopicResponse {
-        let deleting = deletions.iter().filter_map(|one| one.warning(&topic.name));
-        v1::UpdateTopicResponse {
-            topic: Some(to_wire(topic)),
-            warnings: deleting
-                .chain(self.node.retention_warnings(topic, context))
-                .collect(),
-            deletes_stored: Some(deletions.iter().any(|one| one.affects_stored)),
-            deletes: deletions.into_iter().map(|one| one.what).collect(),
-        }
     }
 
     /// So that what this node answers next has the new settings; others follow by themselves.
@@ -403,6 +405,25 @@ impl Admin {
             max_topic_name_bytes: small(settings::MAX_TOPIC_NAME_BYTES as u64),
             max_partitions_per_topic: settings::max_partitions(&self.node.controller().versions),
         }
+    }
+}
+
+pub(crate) fn update_response(
+    topic: &TopicRecord,
+    mut verdict: change::Verdict,
+) -> v1::UpdateTopicResponse {
+    // The request says that itself.
+    verdict
+        .findings
+        .retain(|one| !Code::LosesProtection.is_of(one));
+    let deletes_stored = verdict
+        .risks()
+        .any(|risk| Code::DeletesMessages.is_of(risk));
+    v1::UpdateTopicResponse {
+        topic: Some(to_wire(topic)),
+        warnings: verdict.texts(),
+        deletes_stored: Some(deletes_stored),
+        deletes: verdict.deletes,
     }
 }
 

@@ -3,6 +3,8 @@
 use super::{Backups, queues::omitted};
 use crate::routing::query::QUESTIONS_AT_A_TIME;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use imprint_node_base::access::bindings::Verdict::{Denied, Silent};
+use imprint_node_base::change::Verdict;
 use imprint_node_base::{
     failure::{Failure, Subreason},
     request::CallContext,
@@ -46,6 +48,12 @@ impl Backups<'_> {
         self.router.catch_up_with_controller(context).await?;
         self.node.check_name_is_free(&begin.name, context)?;
         let names = (request.original_name.as_str(), begin.name.as_str());
+        if !names.0.is_empty() {
+            let (access, state) = (&self.node.access, self.node.controller());
+            let opened =
+                access.opened_copy(&state.sections.users, names, &[Denied, Silent], context);
+            context.settle(Verdict::of(opened))?;
+        }
         let planned =
             Box::pin(self.plan_queue_settings(&request.group_configs, names, context)).await?;
         if !request.dry_run {

@@ -15,7 +15,9 @@ use super::{
         leader::{Effect, LEFT_OUT_TIMEOUT, confirm_leader, pause_to_repeat, propose_failure},
     },
 };
+use async_trait::async_trait;
 use bytes::Bytes;
+use imprint_node_base::change;
 use imprint_node_base::{
     failure::{Failure, Reason, Subreason},
     request::CallContext,
@@ -29,9 +31,22 @@ use imprint_node_state::{
     forward::ForwardReply,
 };
 use imprint_raft::seams::Clock;
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock, Weak},
+    time::Duration,
+};
 
 const REPORTED_WITHIN: Duration = Duration::from_secs(2);
+
+/// Says what a command would do. It needs the services above this part.
+#[async_trait]
+pub(crate) trait Judge: Send + Sync {
+    async fn judge(
+        &self,
+        command: &Bytes,
+        context: &CallContext,
+    ) -> Result<change::Verdict, Failure>;
+}
 
 /// The client of the controller: proposes its commands and gates features.
 pub struct Control {
@@ -40,6 +55,7 @@ pub struct Control {
     clock: Arc<dyn Clock>,
     versions: Arc<VersionBoard>,
     founders: usize,
+    judge: OnceLock<Weak<dyn Judge>>,
 }
 
 impl Control {
@@ -50,7 +66,32 @@ impl Control {
             clock: Arc::clone(&parts.clock),
             versions: Arc::clone(&parts.versions),
             founders: parts.founders,
+            judge: OnceLock::new(),
         })
+    }
+
+    pub(super) fn set_judge(&self, judge: Weak<dyn Judge>) {
+        self.judge.get_or_init(|| judge);
+    }
+
+    /// Every command of a call that is judged passes this before it is proposed.
+    async fn settle(
+        &self,
+        command: &Bytes,
+        dry_run: bool,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        if !context.is_judged() {
+            return Ok(());
+        }
+        let judge = self.judge.get().and_then(Weak::upgrade);
+        let judge =
+            judge.ok_or_else(|| Failure::new(Reason::NotReady, "the node is shutting down"))?;
+        let mut verdict = judge.judge(command, context).await?;
+        if dry_run {
+            verdict.edits.clear();
+        }
+        context.settle(verdict)
     }
 
     /// Where replicas go depends on the nodes that are there, so the first topic waits for all.
@@ -113,7 +154,9 @@ impl Control {
         command: &Command,
         context: &CallContext,
     ) -> Result<Answer, Failure> {
-        let answer = self.propose(command.encode(), context).await?;
+        let command = command.encode();
+        self.settle(&command, false, context).await?;
+        let answer = self.propose(command, context).await?;
         Answer::decode(answer).map_err(Failure::outcome_unknown)
     }
 
@@ -138,6 +181,7 @@ impl Control {
             return self.mutate(mutation, context).await;
         }
         Box::pin(self.need_feature(M::FEATURE, context)).await?;
+        self.settle(&mutation.to_command(), true, context).await?;
         let mut state = ControllerState::clone(&self.node.controller());
         self.down_nodes().apply(&mut state)?;
         mutation.apply(&mut state)
@@ -151,6 +195,7 @@ impl Control {
     ) -> Result<Bytes, Failure> {
         self.node.check_formed()?;
         self.need_feature(feature, context).await?;
+        self.settle(&command, false, context).await?;
         let result = self.propose_until_known(command, context).await?;
         let reply = ForwardReply::decode(result)
             .map_err(Failure::outcome_unknown)?
@@ -176,7 +221,12 @@ impl Control {
         command: &Command,
         context: &CallContext,
     ) -> Result<Answer, Failure> {
-        let answer = self.propose_until_known(command.encode(), context).await?;
+        let bytes = command.encode();
+        // A new topic holds nothing to lose or expose.
+        if !matches!(command, Command::CreateTopic(_)) {
+            self.settle(&bytes, false, context).await?;
+        }
+        let answer = self.propose_until_known(bytes, context).await?;
         Answer::decode(answer).map_err(Failure::outcome_unknown)
     }
 

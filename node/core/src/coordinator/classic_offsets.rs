@@ -29,6 +29,32 @@ pub fn fail_together(results: &mut OffsetResults, failure: &Failure) {
 }
 
 impl Coordinator {
+    /// Where a commit would move the group, for its audit line. Empty unless this node is the coordinator.
+    pub async fn moves_by(
+        &self,
+        group: &str,
+        offsets: &[(&str, ClassicOffset)],
+        context: &CallContext,
+    ) -> Vec<imprint_proto::v1::SeekResult> {
+        let Ok(coordinator) = self.local_coordinator_unchecked(group, context).await else {
+            return Vec::new();
+        };
+        coordinator.shard.read(|state| {
+            let known = state.groups().get(group);
+            Vec::from_iter(offsets.iter().map(|(topic, offset)| {
+                let slot = known.and_then(|known| known.slot(topic, offset.partition));
+                imprint_proto::v1::SeekResult {
+                    topic: (*topic).to_owned(),
+                    partition: offset.partition,
+                    previous_offset: slot
+                        .and_then(|slot| Some(slot.committed.as_ref()?.next_offset)),
+                    next_offset: offset.next_offset.unwrap_or(0),
+                    ..Default::default()
+                }
+            }))
+        })
+    }
+
     /// Commits offsets, given with their topics. `knows_epochs`: the request's version supports the consumer protocol.
     pub async fn classic_commit(
         &self,

@@ -4,7 +4,7 @@
 mod activity;
 mod describe_node;
 mod keys;
-mod moved_keys;
+
 mod partitions;
 mod rights;
 mod streams;

@@ -1,11 +1,14 @@
-//! Kafka's forms of the calls that change topics.
+//! The calls that change topics and need several services, and Kafka's forms of them.
 //!
 //! Creating a topic or adding partitions takes two steps, so that a request's topics wait for their leaders together.
+
+use imprint_node_base::finding::Code;
 
 use crate::{
     Core,
     access::{Need, Rule},
-    queues::moved_keys::Grower,
+    admin::update_response,
+    changes,
 };
 use imprint_node_base::{
     access::{Principal, Resource, Right},
@@ -32,12 +35,12 @@ impl Core {
     ) -> Result<Arc<TopicRecord>, Failure> {
         let assigned = Assigned(&request, &assignments, dry_run);
         let action = self.node.access.admit(&assigned, context)?;
+        let context = action.context(context);
         let result = self
             .admin
             .commit_topic(request, assignments, dry_run, context)
             .await;
-        action.ended(result.as_ref().err());
-        result
+        action.finish(result)
     }
 
     /// The same for the call `AddPartitions`.
@@ -49,14 +52,41 @@ impl Core {
     ) -> Result<Arc<TopicRecord>, Failure> {
         let assigned = Assigned(&request, &assignments, false);
         let action = self.node.access.admit(&assigned, context)?;
-        let grow = async {
-            let checked = self.check_growth(&request, assignments.clone(), Grower::Kafka, context);
-            Box::pin(checked).await?;
-            self.admin.grow(request, assignments, context).await
+        let result = self
+            .admin
+            .grow(request, assignments, action.context(context))
+            .await;
+        Ok(Arc::new(action.finish(result)?.0))
+    }
+
+    pub(crate) async fn grown_topic(
+        &self,
+        request: v1::AddPartitionsRequest,
+        context: &CallContext,
+    ) -> Result<v1::AddPartitionsResponse, Failure> {
+        let mut response = self.admin.add_partitions(request, context).await?;
+        self.hide_settings(&mut response.topic, context);
+        Ok(response)
+    }
+
+    /// Answers as the call `UpdateTopic` would if it accepted every risk.
+    pub(crate) async fn previewed_change(
+        &self,
+        request: v1::PreviewTopicUpdateRequest,
+        context: &CallContext,
+    ) -> Result<v1::UpdateTopicResponse, Failure> {
+        let v1::PreviewTopicUpdateRequest { name, set, unset } = request;
+        let request = v1::UpdateTopicRequest {
+            name,
+            set,
+            unset,
+            ..Default::default()
         };
-        let result = grow.await;
-        action.ended(result.as_ref().err());
-        Ok(Arc::new(result?.0))
+        let update = self.admin.update_command(&request, context).await?;
+        let state = self.router.current_state(context).await?;
+        let (_, after) = self.admin.try_update(update)?;
+        let (_, verdict) = changes::dry_run(self, &request, &state, context).await?;
+        Ok(update_response(&after, verdict))
     }
 
     /// Waits briefly until the partitions have leaders. One without a live majority holds up nothing.
@@ -79,7 +109,7 @@ impl Core {
         context: &CallContext,
     ) -> Result<Settings, Failure> {
         self.authorize(context, Right::AlterConfigs, Resource::Topic(&request.name))?;
-        let update = self.admin.update_command(request, context).await?;
+        let update = self.admin.update_command(&request, context).await?;
         Ok(self.admin.try_update(update)?.1.settings)
     }
 
@@ -93,9 +123,8 @@ impl Core {
         let request = v1::DeleteTopicRequest { name: name.clone() };
         let action = self.node.access.admit(&request, context)?;
         let delete = DeleteTopicById { name, topic_id };
-        let result = self.control.mutate(delete, context).await;
-        action.ended(result.as_ref().err());
-        result.map(drop)
+        let result = self.control.mutate(delete, action.context(context)).await;
+        action.finish(result).map(drop)
     }
 }
 
@@ -105,6 +134,11 @@ struct Assigned<'a>(&'a dyn Rule, &'a Assignments, bool);
 impl Rule for Assigned<'_> {
     fn needs(&self, caller: &Principal) -> Vec<Need<'_>> {
         self.0.needs(caller)
+    }
+
+    /// A validation is refused where the change would be.
+    fn accepts(&self) -> Option<Vec<Code>> {
+        Some(Vec::new())
     }
 
     fn actions(&self) -> Vec<String> {

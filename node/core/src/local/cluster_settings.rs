@@ -157,6 +157,13 @@ impl LocalNode {
         })
     }
 
+    /// As [`LocalNode::shared_value`], by the key's path.
+    pub(crate) fn shared_text(&self, all: &ClusterSettings, path: &str) -> String {
+        keys::find(path)
+            .map(|key| self.shared_value(all, key).0)
+            .unwrap_or_default()
+    }
+
     /// What `all` puts in force on this node.
     pub fn shared_value(&self, all: &ClusterSettings, key: &Key) -> (String, Source) {
         let own = key.canonical(self.settings.text(key.path).unwrap_or_default());

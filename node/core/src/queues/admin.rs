@@ -10,6 +10,10 @@ use crate::{
     coordinator::any_group,
     routing::{lookup::partitions_of, query::questions},
 };
+use imprint_node_base::change::Edit;
+use imprint_node_base::change::Verdict;
+use imprint_node_base::finding::{Code, with_figure};
+use imprint_node_base::support::suggest::suggest;
 use imprint_node_base::{
     access::{Resource, Right},
     failure::{Failure, Reason},
@@ -300,6 +304,44 @@ impl Queues {
         all
     }
 
+    /// What goes with a queue's delivery state, which the controller does not have.
+    pub(crate) async fn judge_deletion(
+        &self,
+        queue: &str,
+        context: &CallContext,
+    ) -> Result<Verdict, Failure> {
+        let (as_node, subject) = (CallContext::node(context.left()), format!("queue {queue}"));
+        let partitions = self
+            .describe_queues(queue, QueueDetail::State, &as_node)
+            .await?;
+        let mut verdict = Verdict::default();
+        if let kept @ 1.. = partitions.iter().map(|one| one.kept).sum() {
+            let text = format!(
+                "queue {queue:?} keeps {kept} message(s) after too many failed deliveries, which `imprint group retry` then no longer finds"
+            );
+            verdict.findings.push(with_figure(
+                Code::DropsJobs.about(&subject, text),
+                "messages",
+                v1::Figure::exact(kept),
+            ));
+        }
+        if self.node.share_configs(queue).dead_letter_topic.is_some() {
+            let clear = suggest("group configure").arg(queue).switch("--replace");
+            let text = format!(
+                "queue {queue:?} stays listed, since it has a dead-letter topic; `{clear}` clears its settings"
+            );
+            verdict
+                .findings
+                .push(Code::SettingsStay.about(&subject, text));
+        }
+        verdict.edits.extend(partitions.iter().map(|one| Edit {
+            name: format!("{}/{}", one.topic, one.partition),
+            before: Some(one.start_offset.to_string()),
+            after: None,
+        }));
+        Ok(verdict)
+    }
+
     /// Deletes a group of any kind. A share group's delivery state goes first, so that a failed deletion can be repeated.
     pub(crate) async fn delete_any_group(
         &self,
@@ -311,7 +353,12 @@ impl Queues {
         }
         let group = request.group.clone();
         let is_missing = |failure: &Failure| failure.reason == Reason::GroupNotFound;
-        let delete_queues = || Box::pin(self.delete_queues(&group, None, context));
+        let delete_queues = || {
+            Box::pin(async {
+                context.settle(self.judge_deletion(&group, context).await?)?;
+                self.delete_queues(&group, None, context).await
+            })
+        };
         match self.groups.check_idle_share_group(&group, context).await {
             Ok(()) => _ = delete_queues().await?,
             Err(failure) if is_missing(&failure) => {}

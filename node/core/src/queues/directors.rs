@@ -5,6 +5,7 @@
 
 use super::{QueueDetail, Queues};
 use crate::{access::Rule, carried::Carried, local::LocalNode};
+use imprint_node_base::finding::Code;
 use imprint_node_base::{
     access::{Principal, Resource, Right},
     failure::{Failure, Subreason},
@@ -111,14 +112,14 @@ impl Queues {
         context: &CallContext,
     ) -> Result<(), Failure> {
         let action = self.node.access.admit(&change, context)?;
+        let context = action.context(context);
         let result = Box::pin(async {
             let orders = self.check_change(&mut change, context).await?;
             self.control.mutate(change, context).await?;
             self.change_orders(orders, context).await
         });
         let result = result.await;
-        action.ended(result.as_ref().err());
-        result
+        action.finish(result)
     }
 
     /// Whether [`Queues::change_configs`] would succeed.
@@ -150,7 +151,10 @@ impl Queues {
         change.groups.retain(|_, edits| !edits.is_empty());
         match change.groups.is_empty() {
             true => Ok(()),
-            false => Box::pin(self.change_configs(change, context)).await,
+            // The switch or the restore has its own findings about who reads its topics.
+            false => {
+                Box::pin(self.change_configs(change, &context.accepting([Code::OpensCopy]))).await
+            }
         }
     }
 

@@ -24,7 +24,7 @@ mod exchange;
 mod giving_up;
 mod letter_keys;
 mod mirrored;
-pub(super) mod moved_keys;
+mod moved_keys;
 mod native;
 mod order;
 mod outlook;

@@ -12,13 +12,9 @@ use crate::{Found, ask_each, routing::lookup::partitions_of};
 use imprint_client::records_of;
 use imprint_node_base::{
     access::{Resource, Right},
-    failure::{Failure, Subreason},
     request::CallContext,
-    support::suggest::suggest,
 };
-use imprint_node_state::controller::{
-    QUEUES_TOPIC, TopicRecord, protection, settings::TopicSettings,
-};
+use imprint_node_state::controller::{QUEUES_TOPIC, TopicRecord, settings::TopicSettings};
 use imprint_proto::{
     batch::batches_in,
     v1::{self, position::At},
@@ -30,14 +26,6 @@ use tokio::time::timeout_at;
 const READ_BYTES: u32 = 1 << 20;
 /// How long such a read waits for a replica that is behind its leader.
 const READ_WAIT_MS: u32 = 100;
-
-/// Who asks for more partitions.
-#[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Grower {
-    Native,
-    /// It cannot pass a flag, and Kafka grows a compacted topic without asking.
-    Kafka,
-}
 
 /// What relies on each key's partition.
 enum Reliance {
@@ -72,73 +60,28 @@ impl Reliance {
 }
 
 impl Queues {
-    /// Refuses growth that breaks something, unless the request accepts that or is a native dry run. Returns what it breaks.
-    pub(crate) async fn check_moved_keys(
+    /// A sentence for each thing that breaks if the keys of `topic` move, with whether that is compaction. None for a topic without keys.
+    pub(crate) async fn broken_by(
         &self,
-        request: &v1::AddPartitionsRequest,
-        grower: Grower,
-        context: &CallContext,
-    ) -> Result<Vec<String>, Failure> {
-        const CAUSE: &str = "adding partitions to";
-        let (topic, dry_run) = (request.topic.as_str(), request.dry_run);
-        let record = self.node.controller().topics.get(topic).cloned();
-        let record = record.ok_or_else(|| Failure::topic_not_found(topic))?;
-        let reliances = self.broken_reliances(&record, context).await;
-        if reliances.is_empty() {
-            return Ok(Vec::new());
-        }
-        let warnings = self.warnings_of(&reliances, CAUSE, topic, context);
-        if grower == Grower::Kafka && matches!(reliances[..], [Reliance::Compaction]) {
-            let what = "more partitions through Kafka, since they move its keys";
-            protection::check(&record, what).map_err(protection::failure)?;
-        } else if grower == Grower::Kafka || !(request.move_keys || dry_run) {
-            return Err(Subreason::ConfirmationRequired.failure(format!(
-                "{}. To accept that, run `{}` (move_keys in gRPC)",
-                warnings.join(", and "),
-                suggest("topic add-partitions")
-                    .arg(topic)
-                    .flag("--total", request.total)
-                    .switch("--move-keys")
-            )));
-        }
-        for reliance in reliances.iter().filter(|_| !dry_run) {
-            tracing::warn!("{}", reliance.warning(CAUSE, topic, |_, _| true));
-        }
-        Ok(warnings)
-    }
-
-    /// What breaks if a topic with these settings gets another partitioner.
-    pub(crate) async fn broken_by_partitioner(
-        &self,
+        cause: &str,
         topic: &TopicRecord,
         context: &CallContext,
-    ) -> Vec<String> {
-        let broken = self.broken_reliances(topic, context).await;
-        self.warnings_of(&broken, "another partitioner for", &topic.name, context)
-    }
-
-    /// Empty for a topic without keys.
-    async fn broken_reliances(&self, topic: &TopicRecord, context: &CallContext) -> Vec<Reliance> {
+    ) -> Vec<(bool, String)> {
         let as_node = || CallContext::node(ASK_WITHIN.min(context.left() / 3));
-        let mut reliances = self.reliances(topic, &as_node()).await;
+        let reliances = self.reliances(topic, &as_node()).await;
         if reliances.is_empty() || self.is_known_keyless(&topic.name, &as_node()).await {
             return Vec::new();
         }
-        reliances.truncate(MAX_WARNINGS);
-        reliances
-    }
-
-    fn warnings_of(
-        &self,
-        broken: &[Reliance],
-        cause: &str,
-        topic: &str,
-        context: &CallContext,
-    ) -> Vec<String> {
         let may = |right, resource: Resource<'_>| self.node.access.may(context, right, resource);
-        let mut warnings = Vec::from_iter(broken.iter().map(|one| one.warning(cause, topic, may)));
-        warnings.dedup();
-        warnings
+        let broken = reliances.iter().take(MAX_WARNINGS);
+        let mut all = Vec::from_iter(broken.map(|one| {
+            (
+                matches!(one, Reliance::Compaction),
+                one.warning(cause, &topic.name, may),
+            )
+        }));
+        all.dedup();
+        all
     }
 
     async fn reliances(&self, topic: &TopicRecord, context: &CallContext) -> Vec<Reliance> {

@@ -47,10 +47,11 @@ impl Readers {
     }
 
     /// By partition id, the readers of each partition, with those that have yet to reach the offset given for it. A partition
-    /// without readers is left out.
+    /// without readers is left out. `trial` replaces the queues' present settings.
     pub async fn positions(
         &self,
         wanted: &[(Found, u64)],
+        trial: Option<&ControllerState>,
         context: &CallContext,
     ) -> Result<BTreeMap<u64, Positions>, Failure> {
         // The first group or queue may have been created just now.
@@ -60,7 +61,7 @@ impl Readers {
         let places = Vec::from_iter(places.into_iter().flatten());
         let asks = Vec::from_iter(places.iter().map(|at| self.ask(at, &topics, context)));
         let mut all = ReadersReply {
-            expected_queues: configured_queues(&state, &topics),
+            expected_queues: configured_queues(trial.unwrap_or(&state), &topics),
             ..ReadersReply::default()
         };
         for reply in ask_each(asks).await {

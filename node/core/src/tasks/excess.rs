@@ -132,7 +132,7 @@ async fn delete_read(core: &Core, all: &[Excess]) -> Vec<Kept> {
         return Vec::new();
     };
     let wanted = Vec::from_iter(all.iter().map(|it| (it.found.clone(), it.end())));
-    let mut positions = match Box::pin(core.readers.positions(&wanted, &context)).await {
+    let mut positions = match Box::pin(core.readers.positions(&wanted, None, &context)).await {
         Ok(_) if Bug::FullDiskDropsUnread.is_planted() => BTreeMap::new(),
         Ok(positions) => positions,
         Err(failure) => {

@@ -1,6 +1,7 @@
 //! The services against a cluster in memory.
 
 mod appends;
+mod changes;
 mod erasures;
 mod excess;
 mod polls;

@@ -1,7 +1,8 @@
 //! The calls that manage Kafka's bindings, SCRAM credentials and quotas.
 
 use super::{UserAdmin, manage::check_count};
-use crate::access::{Need, Rule};
+use crate::access::{Action, Need, Rule};
+use imprint_node_base::finding::Code;
 use imprint_node_base::{
     access::{
         Principal, Resource, Right,
@@ -23,7 +24,7 @@ impl UserAdmin {
         request: v1::CreateBindingsRequest,
         context: &CallContext,
     ) -> Result<v1::CreateBindingsResponse, Failure> {
-        let add = parse(&request.bindings)?;
+        let add = parse_bindings(&request.bindings)?;
         self.check_not_denied_by(add.clone(), context)?;
         let remove = BTreeSet::new();
         self.change(ChangeBindings { add, remove }, context).await?;
@@ -57,7 +58,7 @@ impl UserAdmin {
         context: &CallContext,
     ) -> Result<v1::DeleteBindingsResponse, Failure> {
         let removed = self
-            .remove_bindings(parse(&request.bindings)?, context)
+            .remove_bindings(parse_bindings(&request.bindings)?, context)
             .await?;
         let deleted = removed.iter().map(Binding::to_wire).collect();
         Ok(v1::DeleteBindingsResponse { deleted })
@@ -92,7 +93,7 @@ impl UserAdmin {
     }
 }
 
-fn parse(bindings: &[v1::Binding]) -> Result<Vec<Binding>, Failure> {
+pub(crate) fn parse_bindings(bindings: &[v1::Binding]) -> Result<Vec<Binding>, Failure> {
     check_count("bindings", bindings.len())?;
     bindings.iter().map(Binding::try_from).collect()
 }
@@ -110,6 +111,14 @@ impl Rule for KafkaChange {
 
     fn actions(&self) -> Vec<String> {
         self.actions.clone()
+    }
+
+    fn accepts(&self) -> Option<Vec<Code>> {
+        Some(Vec::new())
+    }
+
+    fn subject(&self) -> Option<String> {
+        Some("users".to_owned())
     }
 }
 
@@ -133,9 +142,9 @@ impl UserAdmin {
         actions: Vec<String>,
         context: &CallContext,
     ) -> Result<(), Failure> {
-        let work = self.change(change, context);
-        self.audited(KafkaChange { right, actions }, context, work)
-            .await
+        let action = self.admit(KafkaChange { right, actions }, context).await?;
+        let result = Box::pin(self.change(change, action.context(context))).await;
+        action.finish(result)
     }
 
     /// Removes any number of grants and bindings. The caller's right is checked once, since it may be among them.
@@ -154,6 +163,8 @@ impl UserAdmin {
         let (right, actions) = (Right::Alter, of_grants.chain(of_bindings).collect());
         // Denials go last, so that an interrupted removal allows nothing new.
         bindings.sort_by_key(|binding| binding.deny);
+        let action = self.admit(KafkaChange { right, actions }, context).await?;
+        let context = action.context(context);
         let work = async {
             for some in grants.chunks(MAX_ACLS_PER_USER) {
                 let request = v1::DeleteAclsRequest { acls: some.into() };
@@ -164,20 +175,12 @@ impl UserAdmin {
             }
             Ok(())
         };
-        self.audited(KafkaChange { right, actions }, context, work)
-            .await
+        let result = Box::pin(work).await;
+        action.finish(result)
     }
 
-    async fn audited(
-        &self,
-        rule: KafkaChange,
-        context: &CallContext,
-        work: impl Future<Output = Result<(), Failure>>,
-    ) -> Result<(), Failure> {
+    async fn admit(&self, rule: KafkaChange, context: &CallContext) -> Result<Action, Failure> {
         self.control.confirm_openness(&rule, context).await?;
-        let action = self.node.access.admit(&rule, context)?;
-        let result = Box::pin(work).await;
-        action.ended(result.as_ref().err());
-        result
+        self.node.access.admit(&rule, context)
     }
 }

@@ -8,7 +8,7 @@ use imprint_node_base::{
         check_shared, connection_limits, format_size,
         keys::{self, Key},
     },
-    failure::{Failure, Reason, Subreason},
+    failure::{Failure, Reason},
     request::CallContext,
     support::fan_out::join_all,
     version::CLUSTER_SETTINGS,
@@ -19,10 +19,7 @@ use imprint_node_state::controller::{
     mutation::Mutation,
 };
 use imprint_proto::{ids::NodeId, v1};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 use tokio::time::{sleep, timeout_at};
 
 const CLOSED_WITHIN: Duration = Duration::from_secs(5);
@@ -143,18 +140,14 @@ impl UserAdmin {
         self.check_own_address(old, new, context)?;
         self.check_batch_limit(&change, new)?;
         self.check_replication(&change, &after)?;
-        let risks = self.risks(old, new);
+
         let settings = self.described(new, |key| change.changes.contains_key(key.path), context);
-        if !request.dry_run {
-            if !risks.is_empty() && !request.accept_risks {
-                return Err(Subreason::ConfirmationRequired.failure(format!(
-                    "{}. To accept that, pass --yes (accept_risks in gRPC)",
-                    risks.join(", and ")
-                )));
-            }
+        if request.dry_run {
+            Box::pin(self.validate_change(change, context)).await?;
+        } else {
             let logins = keys::AUTH_REQUIRED.path;
             let closes =
-                change.changes.contains_key(logins) && self.value_of(new, logins) == "true";
+                change.changes.contains_key(logins) && self.node.shared_text(new, logins) == "true";
             self.change(change, context).await?;
             if closes {
                 Box::pin(self.await_all_closed(context)).await?;
@@ -162,7 +155,7 @@ impl UserAdmin {
         }
         Ok(v1::ClusterConfig {
             settings,
-            risks,
+            risks: context.verdict().texts(),
             may_be_stale: false,
         })
     }
@@ -206,40 +199,6 @@ impl UserAdmin {
             }
         });
         described.collect()
-    }
-
-    fn risks(&self, old: &ClusterSettings, new: &ClusterSettings) -> Vec<String> {
-        let risks = keys::shared().filter_map(|(key, shared)| {
-            let [old_value, value] = [old, new].map(|all| self.node.shared_value(all, key).0);
-            let risk = match key.path {
-                path if path == keys::AUTH_REQUIRED.path => (value == "false"
-                    && (old_value == "true" || old.has_closed_node() && !new.has_closed_node()))
-                .then_some("lets anyone who reaches a node read and delete all data"),
-                _ => shared
-                    .loss
-                    .filter(|_| height(key, &value) < height(key, &old_value)),
-            };
-            Some(format!("{}={value} {}", key.path, risk?))
-        });
-        risks.chain(self.unknown_users(old, new)).collect()
-    }
-
-    /// A risk and no error, since a user may log in without being stored, and a cluster file creates its users after its settings.
-    fn unknown_users(&self, old: &ClusterSettings, new: &ClusterSettings) -> Option<String> {
-        let path = keys::LIMITS_USER_CONNECTIONS.path;
-        let [old, new] = [old, new].map(|all| self.value_of(all, path));
-        let known = BTreeSet::from_iter(connection_limits::users(&old));
-        let unknown = Vec::from_iter(connection_limits::users(&new).filter(|name| {
-            !known.contains(name) && self.node.access.check_known_user(name).is_err()
-        }));
-        (!unknown.is_empty()).then(|| {
-            format!("{path} may limit nobody as {unknown:?}, since no such user is stored")
-        })
-    }
-
-    fn value_of(&self, all: &ClusterSettings, path: &str) -> String {
-        let value = keys::find(path).map(|key| self.node.shared_value(all, key).0);
-        value.unwrap_or_default()
     }
 
     /// A node that is cut off cannot learn that logins were turned on, so each must say that it has.
@@ -291,12 +250,15 @@ impl UserAdmin {
             keys::KAFKA_DEFAULT_REPLICATION.path,
         ];
         let all = &state.sections.cluster_settings;
-        let [least, of_kafka] = paths.map(|path| self.value_of(all, path).parse().unwrap_or(0));
+        let [least, of_kafka] =
+            paths.map(|path| self.node.shared_text(all, path).parse().unwrap_or(0));
         let [sets_least, sets_kafkas] =
             paths.map(|path| matches!(change.changes.get(path), Some(Some(_))));
         let nodes = state.placeable_nodes().len();
         let problem = if sets_least && least > nodes {
             format!("{}={least} is above the {nodes} node(s)", paths[0])
+        } else if sets_kafkas && of_kafka > nodes {
+            format!("{}={of_kafka} is above the {nodes} node(s)", paths[1])
         } else if (sets_least || sets_kafkas) && (1..least).contains(&of_kafka) {
             format!("{}={of_kafka} is below {}={least}", paths[1], paths[0])
         } else {
@@ -313,7 +275,7 @@ impl UserAdmin {
         context: &CallContext,
     ) -> Result<(), Failure> {
         let [required, admins] = [keys::AUTH_REQUIRED.path, keys::AUTH_ADMINS.path];
-        let value = |path| self.value_of(new, path);
+        let value = |path| self.node.shared_text(new, path);
         let is_changed = |path| change.changes.contains_key(path);
         if is_changed(admins) && keys::items(&value(admins)).all(is_sso) {
             let problem =
@@ -357,7 +319,7 @@ impl UserAdmin {
         context: &CallContext,
     ) -> Result<(), Failure> {
         let path = keys::LIMITS_ADDRESS_CONNECTIONS.path;
-        let [old, new] = [old, new].map(|all| self.value_of(all, path));
+        let [old, new] = [old, new].map(|all| self.node.shared_text(all, path));
         match context.principal().and_then(|client| client.host) {
             Some(host) if connection_limits::may_lock_out(&old, &new, host) => {
                 let problem = format!(

@@ -15,7 +15,6 @@ use imprint_node_base::{
         token::{self, Token},
         users::{MAX_ACLS_PER_USER, MAX_LABEL_BYTES, TokenRecord, Users, check_name, check_user},
     },
-    config::keys,
     failure::{Failure, Subreason},
     request::CallContext,
     support::fan_out::join_all,
@@ -58,10 +57,7 @@ impl UserAdmin {
         context: &CallContext,
     ) -> Result<v1::CreateUserResponse, Failure> {
         check_user("name", &request.name)?;
-        if !request.reuse_name && self.node.settings.get(keys::TLS_CA).is_some() {
-            self.current(context).await?;
-            self.check_name_is_new(&request.name)?;
-        }
+
         let put = PutUser {
             password: self.hash(&request.name, request.password).await?,
             name: request.name,
@@ -72,18 +68,6 @@ impl UserAdmin {
         };
         self.change(put, context).await?;
         Ok(v1::CreateUserResponse {})
-    }
-
-    /// Refuses the name of a deleted user, if client certificates can log in.
-    pub(crate) fn check_name_is_new(&self, name: &str) -> Result<(), Failure> {
-        if self.node.settings.get(keys::TLS_CA).is_none() || !self.node.controller().was_user(name)
-        {
-            return Ok(());
-        }
-        Err(Subreason::ConfirmationRequired.failure(format!(
-            "{name:?} is the name of a deleted user, whose client certificates would log in as the new one. Choose another name, or \
-             revoke them and pass --reuse-name to `imprint user create` (reuse_name in gRPC)"
-        )))
     }
 
     pub(crate) async fn update_user(
@@ -387,7 +371,8 @@ impl UserAdmin {
             self.node.access.check_not_superseded(client)?;
         }
         self.control.mutate(mutation, context).await?;
-        Box::pin(self.wait_applied_everywhere(context)).await;
+        let unconfirmed = Box::pin(self.wait_applied_everywhere(context)).await;
+        context.outcome(|outcome| outcome.unconfirmed = unconfirmed);
         Ok(())
     }
 
@@ -403,28 +388,43 @@ impl UserAdmin {
             .map(drop)
     }
 
-    /// Clients do not retry refusals, so a grant should hold on every live node when its call returns.
-    async fn wait_applied_everywhere(&self, context: &CallContext) {
+    /// Clients do not retry refusals, so a grant should hold on every live node when its call returns. Returns the nodes that may lack it.
+    async fn wait_applied_everywhere(&self, context: &CallContext) -> Vec<u64> {
         let Some(local) = self.node.replica(CONTROLLER) else {
-            return;
+            return Vec::new();
         };
         let commit = *local.watch_commit().borrow();
         let nodes: Vec<NodeId> = self.node.controller().nodes.keys().copied().collect();
+        let until = context
+            .within(APPLIED_WITHIN.min(context.left() / 2))
+            .deadline;
         let waits = nodes
-            .into_iter()
-            .map(|node| self.wait_applied_on(node, commit, context));
-        let _ = tokio::time::timeout(APPLIED_WITHIN.min(context.left() / 2), join_all(waits)).await;
+            .iter()
+            .map(|node| tokio::time::timeout_at(until, self.has_applied(*node, commit, context)));
+        let answers = nodes.iter().zip(join_all(waits).await);
+        answers
+            .filter(|(_, answer)| *answer != Ok(true))
+            .map(|(node, _)| node.0)
+            .collect()
     }
 
-    async fn wait_applied_on(&self, node: NodeId, commit: u64, context: &CallContext) {
-        while node != self.node.node_id() && self.node.reaches(node) {
+    /// False if the node does not answer.
+    async fn has_applied(&self, node: NodeId, commit: u64, context: &CallContext) -> bool {
+        while node != self.node.node_id() {
+            if !self.node.reaches(node) {
+                return false;
+            }
             let query = replica_query(CONTROLLER, 0, false);
-            let call = forwarded::describe(&query);
-            match self.router.query(node, call, context).await {
+            match self
+                .router
+                .query(node, forwarded::describe(&query), context)
+                .await
+            {
                 Ok(state) if state.commit < commit => tokio::time::sleep(ASK_AGAIN_AFTER).await,
-                _ => return,
+                answer => return answer.is_ok(),
             }
         }
+        true
     }
 }
 

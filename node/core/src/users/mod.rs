@@ -5,6 +5,7 @@ mod cluster_config;
 mod login;
 mod manage;
 
+pub(super) use bindings::parse_bindings;
 pub(super) use cluster_config::checked_settings;
 pub(super) use login::Logins;
 pub(super) use manage::{UserAdmin, acl_record, acl_records, check_count};

@@ -17,9 +17,15 @@ const MAX_NAMED: usize = 10;
 
 #[derive(Debug, Clone, Args)]
 pub struct IgnoreArgs {
-    /// Restore a queue's position in one topic although some of its settings cannot come with it
-    #[arg(long, value_name = "FINDING", value_parser = [QUEUE_SETTINGS])]
-    ignore: Option<String>,
+    /// Restore one topic although some of a queue's settings cannot come with it, or although it gets more readers than its original has
+    #[arg(long, value_name = "FINDING", value_delimiter = ',', value_parser = [QUEUE_SETTINGS, Code::OpensCopy.name()])]
+    ignore: Vec<String>,
+}
+
+impl IgnoreArgs {
+    pub fn codes(&self) -> Vec<&str> {
+        self.ignore.iter().map(String::as_str).collect()
+    }
 }
 
 pub(super) struct QueueSettings(ChangeConfigs);
@@ -65,7 +71,7 @@ impl QueueSettings {
             Some(format!("queue {group:?} would lack {what}"))
         });
         let mut lacks = Vec::from_iter(lacks);
-        if lacks.is_empty() || args.ignore.is_some() {
+        if lacks.is_empty() || args.codes().contains(&QUEUE_SETTINGS) {
             return Ok(lacks);
         }
         if let more @ 1.. = lacks.len().saturating_sub(MAX_NAMED) {

@@ -30,6 +30,8 @@ use serde_json::Value;
 /// More producer ids than the old cluster can have assigned after the backup, so that all its producers are fenced.
 const SKIPPED_PRODUCER_IDS: u64 = 1 << 32;
 
+const LEFT_OUT: [&str; 2] = ["tenants", "cluster settings"];
+
 /// `imprint restore`.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
@@ -178,7 +180,13 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
     value["copied_bytes"] = meter.finish().into();
     value["resumed"] = plan.resumed.into();
     value["warnings"] = warnings.into();
-    output::document(context.format, &value, || format!("restored {text}\n"))
+    value["left_out"] = LEFT_OUT.into();
+    output::document(context.format, &value, || {
+        format!(
+            "restored {text}\nleft out, since no backup has them: {}; `imprint apply` sets them from an export\n",
+            LEFT_OUT.join(" and ")
+        )
+    })
 }
 
 async fn list(context: &Context, store: &Store) -> Result<(), CliError> {

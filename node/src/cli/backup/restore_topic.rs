@@ -162,7 +162,7 @@ pub async fn run(
     args: TopicArgs,
     (max_rate, let_expire): (u64, bool),
 ) -> Result<(), CliError> {
-    let backups = context.client.backups();
+    let backups = context.client.accepting(&args.ignore.codes()).backups();
     let until_us = args.until_us();
     let topic = &mut manifest.topics[0];
     let original_name = topic.name.clone();

@@ -3,6 +3,7 @@
 mod table;
 pub mod top;
 
+use super::confirm::Confirmation;
 use super::context::Context;
 use super::exit::CliError;
 use super::output::{self, say};
@@ -35,9 +36,8 @@ pub enum ClientCommand {
     Disconnect {
         #[command(flatten)]
         filter: FilterArgs,
-        /// Do not ask for confirmation
-        #[arg(long, short = 'y')]
-        yes: bool,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
 }
 
@@ -158,7 +158,23 @@ pub async fn run(context: &Context, command: ClientCommand) -> Result<(), CliErr
             warn_of(&listing.unanswered);
             Ok(())
         }
-        ClientCommand::Disconnect { filter, yes } => disconnect(context, filter.into(), yes).await,
+        ClientCommand::Disconnect {
+            filter,
+            confirmation,
+        } if confirmation.dry_run => {
+            let list = ClientCommand::List {
+                filter,
+                by: None,
+                ended: false,
+                sort: Sort::Bytes,
+                limit: None,
+            };
+            Box::pin(run(context, list)).await
+        }
+        ClientCommand::Disconnect {
+            filter,
+            confirmation,
+        } => disconnect(context, filter.into(), confirmation.yes).await,
     }
 }
 

@@ -1,6 +1,6 @@
 //! `imprint cluster config`.
 
-use super::doubts::Confirmation;
+use crate::cli::confirm::Confirmation;
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, say, table};

@@ -1,5 +1,6 @@
 //! `imprint cluster elect-without`, `quarantine` and `accept-time`: the decisions that nodes leave to an operator.
 
+use crate::cli::confirm::Confirmation;
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, table, yes_no};
@@ -11,16 +12,6 @@ use serde_json::{Value, json};
 
 /// Raft groups that a question names.
 const MAX_NAMED: usize = 10;
-
-#[derive(Debug, Clone, Args)]
-pub struct Confirmation {
-    /// Show the result without changing anything
-    #[arg(long)]
-    pub(super) dry_run: bool,
-    /// Skip the confirmation
-    #[arg(long, short = 'y')]
-    pub(super) yes: bool,
-}
 
 #[derive(Debug, Clone, Args)]
 pub struct ElectWithoutArgs {

@@ -46,7 +46,7 @@ pub enum ClusterCommand {
     /// List or remove the quarantined files that may have the last copy of messages
     Quarantine(doubts::QuarantineArgs),
     /// Confirm the cluster's time after a long stop or a jump of the clocks; deletes all that has expired by then
-    AcceptTime(doubts::Confirmation),
+    AcceptTime(super::confirm::Confirmation),
     /// Give all topics the replication factors that they had before `imprint cluster recover`
     RestoreReplication(crate::cli::moves::LongArgs),
     /// Move replicas to even out nodes and racks; `imprint cluster moves` throttles and cancels

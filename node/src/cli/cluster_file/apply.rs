@@ -2,6 +2,7 @@
 
 use super::format::{self, File, User, mistake_in};
 use crate::cli::args::Format;
+use crate::cli::confirm::{Ignored, can_ask};
 use crate::cli::context::Context;
 use crate::cli::exit::{CliError, several};
 use crate::cli::{output, topic, user};
@@ -9,6 +10,8 @@ use clap::Args;
 use futures_util::future::join_all;
 use imprint_client::v1::{self, FileDifference, FileEffect, file_step::Kind};
 use imprint_node_base::access::password;
+use imprint_node_base::failure::Subreason;
+use imprint_node_base::finding;
 use imprint_node_base::support::{btree, escape};
 use imprint_node_core::calls::cluster_file::section_name;
 use imprint_node_state::controller::settings;
@@ -33,9 +36,11 @@ pub struct ApplyArgs {
     /// Also remove what the file's sections do not list, except topics that have messages, and your own way in
     #[arg(long)]
     prune: bool,
-    /// Do not ask before a removal, or a change that deletes or exposes data
+    /// Do not ask before --prune removes or resets something
     #[arg(long, short = 'y')]
     yes: bool,
+    #[command(flatten)]
+    ignored: Ignored,
     /// Also add partitions or change settings where that moves keys that compaction or a queue's key order relies on
     #[arg(long)]
     move_keys: bool,
@@ -62,7 +67,7 @@ pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CliError> {
         ),
         prune: pruned.map(i32::from).collect(),
         keep_topics: false,
-        move_keys: args.move_keys,
+        move_keys: args.move_keys || args.ignored.moves_keys(),
     };
     let differences = super::compare(context, path, request).await?;
     let mut entries = Vec::from_iter(differences.into_iter().map(|difference| Entry {
@@ -84,8 +89,8 @@ pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CliError> {
         fill_in_passwords(&mut entries, users, path, args.dry_run)?;
     }
     if !args.dry_run && !is_blocked {
-        ask(context, &entries, &shown, args.yes)?;
-        failures = take_steps(context, &mut entries).await;
+        ask(context, &entries, &shown, &args)?;
+        failures = take_steps(&args.ignored.apply_to(context), &mut entries).await;
     }
     report(context, &entries, args.dry_run)?;
     // A mistake decides the exit status before something that is only spared.
@@ -164,24 +169,38 @@ fn password_of(listed: &User, path: &Path) -> Result<String, (String, ErrorKind)
     }
 }
 
-fn ask(context: &Context, entries: &[Entry], shown: &str, yes: bool) -> Result<(), CliError> {
-    let needs_consent = |one: &&Entry| {
-        let difference = &one.difference;
-        difference.step.is_some()
-            && (difference.effect() == FileEffect::Remove || !difference.risks.is_empty())
-    };
-    let count = entries.iter().filter(needs_consent).count();
-    if count == 0 || yes {
+fn ask(
+    context: &Context,
+    entries: &[Entry],
+    shown: &str,
+    args: &ApplyArgs,
+) -> Result<(), CliError> {
+    let due = entries
+        .iter()
+        .map(|one| &one.difference)
+        .filter(|one| one.step.is_some());
+    let lacks =
+        |one: &&FileDifference| super::lacking_flags(&[one], args.yes, &args.ignored).is_some();
+    let open = Vec::from_iter(due.filter(lacks));
+    let Some(flags) = super::lacking_flags(&open, args.yes, &args.ignored) else {
         return Ok(());
-    }
+    };
     if context.format != Format::Table {
         shown.lines().for_each(output::say);
     }
-    let question = format!("{count} of these changes remove something or have a risk. Apply all?");
-    context.confirm(&question, false)
+    let what = format!(
+        "{} of these changes remove something or have a risk",
+        open.len()
+    );
+    if args.yes || !can_ask() {
+        return Err(CliError::Usage(context.about_cluster(&format!(
+            "{what}, so {flags} is required. Nothing was changed"
+        ))));
+    }
+    context.confirm(&format!("{what}. Apply all?"), false)
 }
 
-/// Stops at the first failure, since later steps may rely on it.
+/// Stops at the first step that is not taken, since later steps may rely on it.
 async fn take_steps(context: &Context, entries: &mut [Entry]) -> Failures {
     let mut failures = Failures::new();
     let mut due = Vec::from_iter(
@@ -204,12 +223,13 @@ async fn take_steps(context: &Context, entries: &mut [Entry]) -> Failures {
                     entry.is_applied = true;
                 }
                 Err(error) => {
+                    entry.is_applied = error.reason() == Some(Subreason::NodeUnconfirmed.name());
                     entry.error = Some(error.to_string());
                     failures.push((entry.title(), error.into()));
                 }
             }
         }
-        if !failures.is_empty() {
+        if round.iter().any(|one| !one.is_applied) {
             break;
         }
     }
@@ -228,7 +248,7 @@ fn report(context: &Context, entries: &[Entry], dry_run: bool) -> Result<(), Cli
     output::document(context.format, &value, || match applied.len() {
         _ if count == 0 => "the cluster matches the file\n".to_owned(),
         0 if entries.iter().all(|one| one.error.is_none()) => "nothing was changed\n".to_owned(),
-        done if entries.iter().all(|one| one.error.is_none()) => {
+        done if entries.iter().all(|one| one.status() != "failed") => {
             format!("applied {done} change(s)\n")
         }
         done => {
@@ -287,7 +307,12 @@ impl Entry {
     fn text(&self) -> String {
         let difference = &self.difference;
         let mut lines = difference.details.clone();
-        lines.extend(difference.risks.iter().map(|risk| format!("risk: {risk}")));
+        lines.extend(difference.risks.iter().map(|risk| {
+            match difference.findings.iter().find(|one| one.text == *risk) {
+                Some(one) => format!("risk: {risk} [{}]", one.code),
+                None => format!("risk: {risk}"),
+            }
+        }));
         if !difference.problem.is_empty() {
             lines.push(format!("{}: {}", self.status(), difference.problem));
         }
@@ -316,6 +341,7 @@ impl Entry {
             "status": self.status(),
             "details": difference.details,
             "risks": difference.risks,
+            "findings": finding::to_json(&difference.findings),
             "warnings": difference.warnings,
             "unlisted": btree::map(&difference.unlisted),
             "error": self.error.as_ref().or(problem),

@@ -4,12 +4,13 @@ pub(super) mod apply;
 pub(super) mod format;
 
 use super::args::Format;
+use super::confirm::Ignored;
 use super::context::Context;
 use super::exit::CliError;
 use super::{output, topic};
 use clap::Args;
 use format::{File, mistake_in};
-use imprint_client::v1::{self, FileDifference, FileSection};
+use imprint_client::v1::{self, FileDifference, FileEffect, FileSection};
 use imprint_client::{ClientError, Code};
 use imprint_node_base::support::escape;
 use imprint_node_core::calls::cluster_file::check_file;
@@ -118,6 +119,24 @@ async fn once_upgraded<T, F: Future<Output = Result<T, ClientError>>>(
         }
         sleep(ASK_AGAIN_AFTER).await;
     }
+}
+
+/// The flags that these steps still need. `--yes` accepts what pruning is named for, and any other risk needs its code.
+pub(super) fn lacking_flags(
+    differences: &[&FileDifference],
+    yes: bool,
+    ignored: &Ignored,
+) -> Option<String> {
+    let prunes = |one: &&FileDifference| {
+        one.effect() == FileEffect::Remove || one.risks.len() > one.findings.len()
+    };
+    let for_pruning = (!yes && differences.iter().any(prunes)).then(|| "--yes".to_owned());
+    let for_risks = ignored.lacking(differences.iter().flat_map(|one| &one.findings));
+    Some(output::joined(
+        for_pruning.into_iter().chain(for_risks),
+        " ",
+    ))
+    .filter(|flags| !flags.is_empty())
 }
 
 /// Why a difference has no step.

@@ -4,12 +4,14 @@ mod describe;
 mod queue;
 mod seek;
 
+use super::confirm::{Confirmation, Ignored};
 use super::context::Context;
 use super::exit::{CliError, several};
 use super::output::{self, table};
 use super::plan;
 use clap::Subcommand;
 use imprint_client::v1::{self, change::Kind};
+use imprint_node_base::support::suggest::suggest;
 use serde_json::{Value, json};
 
 /// What to do with consumer groups and work queues.
@@ -36,9 +38,10 @@ pub enum GroupCommand {
         /// Names
         #[arg(required = true)]
         groups: Vec<String>,
-        /// Skip the confirmation
-        #[arg(long, short = 'y')]
-        yes: bool,
+        #[command(flatten)]
+        confirmation: Confirmation,
+        #[command(flatten)]
+        ignored: Ignored,
     },
 }
 
@@ -51,7 +54,11 @@ pub async fn run(context: &Context, command: GroupCommand) -> Result<(), CliErro
         GroupCommand::Configure(args) => queue::configure(context, args).await,
         GroupCommand::Retry(args) => queue::retry(context, args).await,
         GroupCommand::Reset(args) => seek::run(context, args, seek::Kind::Queue).await,
-        GroupCommand::Delete { groups, yes } => delete(context, &groups, yes).await,
+        GroupCommand::Delete {
+            groups,
+            confirmation,
+            ignored,
+        } => delete(&ignored.apply_to(context), &groups, confirmation).await,
     }
 }
 
@@ -78,20 +85,47 @@ async fn list(context: &Context) -> Result<(), CliError> {
     })
 }
 
-async fn delete(context: &Context, groups: &[String], yes: bool) -> Result<(), CliError> {
+async fn delete(
+    context: &Context,
+    groups: &[String],
+    Confirmation { dry_run, yes }: Confirmation,
+) -> Result<(), CliError> {
+    let deletion = |group: &String| {
+        Kind::DeleteGroup(v1::DeleteGroupRequest {
+            group: group.clone(),
+        })
+    };
+    if dry_run {
+        let changes = groups.iter().map(|group| (group.clone(), deletion(group)));
+        return plan::dry_run(context, changes.collect(), false).await;
+    }
     let mut outcomes = Vec::new();
     if yes {
         for group in groups {
             outcomes.push(context.client.groups().delete(group).await);
+        }
+        // Nobody has read a review. The deletions stand even if this fails.
+        for one in context.client.groups().list().await.unwrap_or_default() {
+            if groups
+                .iter()
+                .zip(&outcomes)
+                .any(|(group, outcome)| *group == one.group && outcome.is_ok() && one.queue)
+            {
+                let clear = suggest("group configure")
+                    .arg(&one.group)
+                    .switch("--replace");
+                output::say(&format!(
+                    "warning: queue {:?} stays listed, since it has a dead-letter topic; `{clear}` clears its settings",
+                    one.group
+                ));
+            }
         }
     } else {
         let names = groups.join(", ");
         context.need_terminal(&format!(
             "Delete group(s) {names}, including committed offsets or delivery state?"
         ))?;
-        let each = groups.iter().cloned();
-        let deletions = each.map(|group| Kind::DeleteGroup(v1::DeleteGroupRequest { group }));
-        outcomes = plan::delete_each(context, deletions.collect()).await?;
+        outcomes = plan::delete_each(context, groups.iter().map(deletion).collect()).await?;
     }
     let (mut results, mut failures) = (Vec::new(), Vec::new());
     for (group, outcome) in groups.iter().zip(outcomes) {

@@ -1,6 +1,7 @@
 //! `imprint group describe`, `configure` and `retry` for a work queue.
 
 use crate::cli::args::{Isolation, PartitionArgs};
+use crate::cli::confirm::Ignored;
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, or_dash, table};
@@ -64,6 +65,8 @@ pub struct ConfigureArgs {
     /// Return the other settings to their defaults
     #[arg(long)]
     replace: bool,
+    #[command(flatten)]
+    ignored: Ignored,
 }
 
 /// `imprint group retry`.
@@ -205,7 +208,7 @@ pub(super) async fn configure(context: &Context, args: ConfigureArgs) -> Result<
         drop_exhausted: args.on_exhausted.map(|action| action == OnExhausted::Drop),
         ..Default::default()
     };
-    let queues = context.client.queues();
+    let queues = args.ignored.apply_to(context).client.queues();
     let settings = match args.replace {
         true => queues.replace_settings(&args.group, settings).await?,
         false => queues.configure(&args.group, settings).await?,

@@ -12,6 +12,7 @@ mod verdict;
 
 pub(super) use verdict::warn_before_deletion;
 
+use super::confirm::Confirmation;
 use super::plan::outdated;
 use super::{context::Context, exit::CliError, output};
 use clap::{Args, Subcommand};
@@ -70,17 +71,15 @@ pub enum MirrorCommand {
         /// Where the source has deleted records that were not copied, or has them in format 0 or 1, delete the older ones here and go on
         #[arg(long)]
         skip: bool,
-        /// Skip the confirmation
-        #[arg(long, short = 'y')]
-        yes: bool,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
     /// Apply the source's changes of settings that could delete records
     Accept {
         #[command(flatten)]
         mirrors: Selection,
-        /// Skip the confirmation
-        #[arg(long, short = 'y')]
-        yes: bool,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
     /// Delete a link whose topics are all promoted or deleted
     Delete {
@@ -132,6 +131,39 @@ impl Selection {
         })
     }
 
+    /// The selected mirrors for which `describe` has a line, by topic id.
+    fn described(
+        &self,
+        links: &[v1::Link],
+        describe: fn(&v1::Mirror) -> Option<String>,
+    ) -> Vec<(u64, String)> {
+        let mirrors = links.iter().flat_map(|link| &link.mirrors);
+        let named =
+            mirrors.filter(|one| self.topics.is_empty() || matches_any(&self.topics, &one.topic));
+        Vec::from_iter(named.filter_map(|one| Some((one.topic_id, describe(one)?))))
+    }
+
+    /// Only prints what [`Selection::agreed`] would ask about.
+    async fn preview(
+        &self,
+        context: &Context,
+        describe: fn(&v1::Mirror) -> Option<String>,
+    ) -> Result<(), CliError> {
+        let request = v1::ListLinksRequest {
+            name: self.link.clone().unwrap_or_default(),
+        };
+        let links = context.client.mirrors().list_links(request).await?.links;
+        let shown = self
+            .described(&links, describe)
+            .into_iter()
+            .map(|(_, line)| line);
+        let shown = Vec::from_iter(shown.chain(links.iter().filter_map(status::hidden)));
+        let value = serde_json::json!({ "dry_run": true, "mirrors": shown });
+        output::document(context.format, &value, || {
+            lines(shown) + "nothing was changed\n"
+        })
+    }
+
     /// Shows the mirrors for which `describe` has a line, and asks about them. Returns the selection that was agreed to.
     async fn agreed(
         &self,
@@ -143,12 +175,7 @@ impl Selection {
         let request = v1::ListLinksRequest {
             name: self.link.clone().unwrap_or_default(),
         };
-        let plan = |links: &[v1::Link]| {
-            let mirrors = links.iter().flat_map(|link| &link.mirrors);
-            let named = mirrors
-                .filter(|one| self.topics.is_empty() || matches_any(&self.topics, &one.topic));
-            Vec::from_iter(named.filter_map(|one| Some((one.topic_id, describe(one)?))))
-        };
+        let plan = |links: &[v1::Link]| self.described(links, describe);
         let links = client.list_links(request.clone()).await?.links;
         let shown = plan(&links);
         shown.iter().for_each(|(_, line)| output::say(line));
@@ -193,8 +220,24 @@ pub async fn run(context: &Context, command: MirrorCommand) -> Result<(), CliErr
         MirrorCommand::Promote(args) => switch::promote(context, args).await,
         MirrorCommand::Failover(args) => switch::fail_over(context, args).await,
         MirrorCommand::FailBack(command) => fail_back::run(context, command).await,
-        MirrorCommand::Resume { mirrors, skip, yes } => {
-            let question = ("Delete the records here that lie before a gap?", yes);
+        MirrorCommand::Resume {
+            mirrors,
+            confirmation,
+            ..
+        } if confirmation.dry_run => mirrors.preview(context, status::stopped).await,
+        MirrorCommand::Accept {
+            mirrors,
+            confirmation,
+        } if confirmation.dry_run => mirrors.preview(context, status::pending).await,
+        MirrorCommand::Resume {
+            mirrors,
+            skip,
+            confirmation,
+        } => {
+            let question = (
+                "Delete the records here that lie before a gap?",
+                confirmation.yes,
+            );
             let mirrors = match skip {
                 true => mirrors.agreed(context, question, status::stopped).await?,
                 false => mirrors.to_wire(),
@@ -209,8 +252,14 @@ pub async fn run(context: &Context, command: MirrorCommand) -> Result<(), CliErr
                 "no mirror is halted or sealing",
             )
         }
-        MirrorCommand::Accept { mirrors, yes } => {
-            let question = ("Apply these settings? They can delete records.", yes);
+        MirrorCommand::Accept {
+            mirrors,
+            confirmation,
+        } => {
+            let question = (
+                "Apply these settings? They can delete records.",
+                confirmation.yes,
+            );
             let mirrors = mirrors.agreed(context, question, status::pending).await?;
             let accepted = client
                 .accept_settings(v1::AcceptMirrorSettingsRequest { mirrors })

@@ -8,6 +8,7 @@ pub(super) use ambiguous::{MessageIndexes, warn_if_ambiguous};
 pub(super) use import::send as import_entries;
 pub(super) use registry::{Registry, RegistryArgs};
 
+use super::confirm::Confirmation;
 use super::{
     context::Context,
     exit::CliError,
@@ -59,9 +60,8 @@ pub enum SchemaCommand {
         /// Remove what is soft-deleted
         #[arg(long)]
         permanent: bool,
-        /// Don't ask for confirmation
-        #[arg(long, short = 'y')]
-        yes: bool,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
     /// Show or set the compatibility level and the mode
     Configure {
@@ -235,7 +235,7 @@ pub async fn run(context: &Context, command: SchemaCommand) -> Result<(), CliErr
             subject,
             number,
             permanent,
-            yes,
+            confirmation,
         } => {
             delete(
                 context,
@@ -244,7 +244,7 @@ pub async fn run(context: &Context, command: SchemaCommand) -> Result<(), CliErr
                     version: number,
                     permanent,
                 },
-                yes,
+                confirmation,
             )
             .await
         }
@@ -395,9 +395,13 @@ async fn show(context: &Context, request: v1::GetSchemaRequest) -> Result<(), Cl
 async fn delete(
     context: &Context,
     request: v1::DeleteSchemaRequest,
-    yes: bool,
+    Confirmation { dry_run, yes }: Confirmation,
 ) -> Result<(), CliError> {
     let subject = request.subject.clone();
+    if dry_run {
+        let change = v1::change::Kind::DeleteSchema(request);
+        return plan::dry_run(context, vec![(subject, change)], false).await;
+    }
     let versions = if yes {
         context.client.schemas().delete(request).await?.versions
     } else {

@@ -1,7 +1,7 @@
 //! `imprint topic apply`: `imprint apply` for a list of topics. It deletes no topic, and applies the rest if one fails.
 
 use crate::cli::cluster_file::{self, format};
-use crate::cli::confirm::can_ask;
+use crate::cli::confirm::{Ignored, can_ask};
 use crate::cli::context::Context;
 use crate::cli::exit::{CliError, ExitStatus, several};
 use crate::cli::output;
@@ -28,9 +28,11 @@ pub struct ApplyArgs {
     /// Give the settings that the file does not list the values of a new topic, except `partitioner` and `protected`
     #[arg(long)]
     prune: bool,
-    /// Do not ask before --prune resets a setting, or a change deletes stored messages
+    /// Do not ask before --prune resets a setting
     #[arg(long, short = 'y')]
     yes: bool,
+    #[command(flatten)]
+    ignored: Ignored,
 }
 
 /// A topic of the file.
@@ -86,7 +88,7 @@ pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CliError> {
         }),
         prune: Vec::from_iter(args.prune.then_some(FileSection::Topics as i32)),
         keep_topics: true,
-        move_keys: args.move_keys,
+        move_keys: args.move_keys || args.ignored.moves_keys(),
     };
     let mut by_name = BTreeMap::<String, Vec<FileDifference>>::new();
     for one in cluster_file::compare(context, &args.file, request).await? {
@@ -139,9 +141,9 @@ async fn apply(
             continue;
         };
         let (change, risks) = (describe(step), difference.risks.join(", and "));
-        if !risks.is_empty() && !args.yes {
-            if args.dry_run || !can_ask() {
-                withheld.push(format!("{risks}: {}", remedy(step, differences)));
+        if let Some(flags) = cluster_file::lacking_flags(&[difference], args.yes, &args.ignored) {
+            if args.dry_run || args.yes || !can_ask() {
+                withheld.push(format!("{risks}: {}", remedy(step, differences, &flags)));
                 continue;
             }
             match context.confirm(&format!("{risks}. Apply that: {change}?"), false) {
@@ -154,7 +156,7 @@ async fn apply(
         }
         done.warnings.extend(match args.dry_run {
             true => difference.warnings.clone(),
-            false => cluster_file::take_step(context, step).await?,
+            false => cluster_file::take_step(&args.ignored.apply_to(context), step).await?,
         });
         done.changes.push(change);
     }
@@ -172,7 +174,7 @@ fn update_in(step: &v1::FileStep) -> Option<&v1::UpdateTopicRequest> {
 }
 
 /// What to do about settings that are pruned or delete stored messages. One of the topic's other `differences` may protect it.
-fn remedy(step: &v1::FileStep, differences: &[FileDifference]) -> String {
+fn remedy(step: &v1::FileStep, differences: &[FileDifference], flags: &str) -> String {
     let update = update_in(step).cloned().unwrap_or_default();
     let steps = differences.iter().filter_map(|one| one.step.as_ref());
     let mut updates = steps.filter_map(update_in);
@@ -187,7 +189,7 @@ fn remedy(step: &v1::FileStep, differences: &[FileDifference]) -> String {
     for name in &update.unset {
         alter = alter.flag("--unset", name);
     }
-    format!("list the former values, pass --yes, or run `{unprotect}{alter}`")
+    format!("list the former values, pass {flags}, or run `{unprotect}{alter}`")
 }
 
 fn describe(step: &v1::FileStep) -> String {

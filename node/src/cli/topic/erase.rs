@@ -1,5 +1,6 @@
 //! `imprint topic erase` and `imprint topic erasures`.
 
+use crate::cli::confirm::Confirmation;
 use crate::cli::context::Context;
 use crate::cli::exit::{CliError, ExitStatus};
 use crate::cli::output::{self, or_dash, say, table};
@@ -31,9 +32,8 @@ pub struct EraseArgs {
     /// Wait until every node and the bucket have confirmed it
     #[arg(long)]
     wait: bool,
-    /// Skip the confirmation
-    #[arg(long, short = 'y')]
-    yes: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
 }
 
 /// `imprint topic erasures`.
@@ -60,17 +60,21 @@ pub(super) async fn erase(context: &Context, args: EraseArgs) -> Result<(), CliE
         return Err(CliError::Usage("the key is empty".to_owned()));
     }
     let name = args.name;
-    let erasure = if args.yes {
+    let change = Kind::EraseKey(v1::EraseKeyRequest {
+        topic: name.clone(),
+        key: key.clone().into(),
+        topic_id: 0,
+    });
+    if args.confirmation.dry_run {
+        return plan::dry_run(context, vec![(name, change)], false).await;
+    }
+    let erasure = if args.confirmation.yes {
         let begun = context.admin().erase_key(&name, &key).await?;
         super::warn(&begun.warnings);
         begun.erasure
     } else {
         context.need_terminal(&format!("Erase all values of this key from topic {name}?"))?;
-        let change = Kind::EraseKey(v1::EraseKeyRequest {
-            topic: name.clone(),
-            key: key.into(),
-            topic_id: 0,
-        });
+
         plan::ask(context, change).await?.erasure
     };
     let mut erasure = erasure.unwrap_or_default();

@@ -9,6 +9,7 @@ mod options;
 mod partitions;
 mod trim;
 
+use super::confirm::{Confirmation, Ignored};
 use super::context::Context;
 use super::exit::{CliError, several};
 use super::output::{self, table};
@@ -129,9 +130,10 @@ pub struct DeleteArgs {
     /// Topics
     #[arg(required = true)]
     names: Vec<String>,
-    /// Skip the confirmation
-    #[arg(long, short = 'y')]
-    yes: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
+    #[command(flatten)]
+    ignored: Ignored,
     /// Succeed if a topic does not exist
     #[arg(long)]
     if_exists: bool,
@@ -371,13 +373,20 @@ fn deletes_stored(preview: &v1::UpdateTopicResponse) -> bool {
 }
 
 async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), CliError> {
-    if !args.yes {
+    let (context, Confirmation { dry_run, yes }) =
+        (&args.ignored.apply_to(context), args.confirmation);
+    let deletion = |name: &String| Kind::DeleteTopic(v1::DeleteTopicRequest { name: name.clone() });
+    if !yes && !dry_run {
         let names = args.names.join(", ");
         context.need_terminal(&format!("Delete topic(s) {names}, including all messages?"))?;
     }
     super::mirror::warn_before_deletion(context, &args.names).await;
+    if dry_run {
+        let changes = args.names.iter().map(|name| (name.clone(), deletion(name)));
+        return plan::dry_run(context, changes.collect(), args.if_exists).await;
+    }
     let mut results = Vec::new();
-    if args.yes {
+    if yes {
         let admin = context.admin();
         for some in args.names.chunks(TOPICS_AT_A_TIME) {
             let mut deletions = Vec::new();
@@ -387,9 +396,7 @@ async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), CliError> {
             results.extend(join_all(deletions).await);
         }
     } else {
-        let names = args.names.iter().cloned();
-        let deletions = names.map(|name| Kind::DeleteTopic(v1::DeleteTopicRequest { name }));
-        results = plan::delete_each(context, deletions.collect()).await?;
+        results = plan::delete_each(context, args.names.iter().map(deletion).collect()).await?;
     }
     let (mut values, mut text, mut failures) = (Vec::new(), String::new(), Vec::new());
     for (name, result) in args.names.iter().zip(results) {

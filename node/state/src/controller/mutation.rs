@@ -5,7 +5,7 @@
 
 use super::{
     ControllerState,
-    command::{CommandRecord, encode_command},
+    command::{Command, CommandRecord, encode_command},
     registry::MUTATIONS,
 };
 use crate::{
@@ -62,6 +62,19 @@ fn decode_and_apply<M: Mutation>(
 pub struct StoredMutation {
     handler: &'static Handler,
     body: Bytes,
+}
+
+impl ControllerState {
+    /// The state after an encoded command of either kind. A command that fails changes nothing.
+    pub fn after(&self, command: &Bytes) -> Self {
+        let mut state = self.clone();
+        if let Some(mutation) = StoredMutation::decode(command) {
+            mutation.apply(&mut state);
+        } else if let Ok(command) = Command::decode(command.clone()) {
+            state.apply(command);
+        }
+        state
+    }
 }
 
 impl StoredMutation {

@@ -136,6 +136,8 @@ impl Forwarded {
                 hops_left: head.hops_left.min(MAX_HOPS),
                 stream_reads: None,
                 connection: None,
+                is_kafka: false,
+                change: None,
             },
             body,
         })

@@ -4,10 +4,10 @@ use super::meanwhile::{assert_ended, confirm_after};
 use super::*;
 use tokio_stream::wrappers::TcpListenerStream;
 
-const PASSWORD: &str = "correct horse";
+pub(super) const PASSWORD: &str = "correct horse";
 
 /// A node that requires logins, with `admin` logged in.
-fn secured() -> (Live, tempfile::NamedTempFile) {
+pub(super) fn secured() -> (Live, tempfile::NamedTempFile) {
     let password = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&password, PASSWORD).unwrap();
     let settings = [
@@ -28,7 +28,7 @@ fn names(live: &Live, section: &str) -> Vec<String> {
     Vec::from_iter(entries.map(|one| one["name"].as_str().unwrap().to_owned()))
 }
 
-fn stdout(output: &Output) -> String {
+pub(super) fn stdout(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 

@@ -69,6 +69,9 @@ fn health_warns_of_a_nearly_full_tenant_and_fails_for_a_full_one() {
     let report = String::from_utf8_lossy(&health.stdout);
     assert_eq!(status(&health), 4, "{report}");
     assert!(report.contains("tenant \"a.\" is full"), "{report}");
+    assert!(report.contains("[tenant-full]"), "{report}");
+    let found = &live.json("cluster health --cluster-only")["findings"][0];
+    assert_eq!([&found["code"], &found["party"]], ["tenant-full", "client"]);
     assert_eq!(live.ok("consume a.t -e"), "kept\nthe last\n");
 }
 

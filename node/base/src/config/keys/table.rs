@@ -286,7 +286,7 @@ keys! {
         "Highest logical version that this node accepts, at least 7; 0 is the newest that its binary supports. The cluster stays at the lowest limit of its nodes, which keeps a rollback possible.";
 
     TOPICS_RAISE_TWO_REPLICAS: bool = "topics.raise_two_replicas", BOOLEAN, "false",
-        "Whether a new topic that asks for two replicas, which survive no failure, gets three if the cluster has three nodes.",
+        "Whether a new topic that asks for two replicas, which survive no failure, gets three if the cluster has three nodes. Unless this is set, only a topic that is created through Kafka does, since its client gets no warning.",
         CLUSTER;
     TOPICS_MIN_REPLICATION: u64 = "topics.min_replication", integer(1, 1023), "1",
         "Fewest replicas with which a client can create a topic, or to which it can reduce one.",

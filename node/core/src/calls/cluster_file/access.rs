@@ -1,12 +1,12 @@
 //! The differences of users, rights, bindings and quotas.
 //!
-//! Denials are added first and removed last. Pruning leaves what a link has brought, and the caller's own way in.
+//! Pruning leaves what a link has brought, and the caller's own way in.
 
-use super::{Comparison, Draft, Ordered, export::quotas, kind_of, step::quota_changes};
-use crate::users::acl_records;
+use super::{Comparison, Draft, Spared, export::quotas};
+use crate::{changes::Resolve, difference::Difference, guards::Guard, users::parse_bindings};
 use imprint_node_base::{
     access::{
-        bindings::{self, Binding},
+        bindings::{self, Binding, WILDCARD, pattern_covers},
         rights::{self, AclRecord},
         users::{DEFAULT_USER, MAX_ACLS_PER_USER, Users},
     },
@@ -14,87 +14,92 @@ use imprint_node_base::{
     failure::Failure,
     support::btree,
 };
-use imprint_node_state::controller::{
-    ControllerState,
-    kafka_access::ChangeBindings,
-    mutation::Mutation,
-    standby::Following,
-    users::{ChangeAcls, PutUser},
-};
+use imprint_node_state::controller::{ControllerState, standby::Following};
 use imprint_proto::v1::{
     self, AclResource, AclRight, BindingResource, FileDifference, FileEffect, FileSection,
     file_step::Kind,
 };
-use std::collections::BTreeSet;
 
 const OWN_WAY_IN: &str =
     "it is your own way in: list it, or apply the file as another administrator";
 
 impl Comparison<'_> {
-    /// Removals are late.
-    pub(super) fn of_access(&self) -> Ordered {
-        let user_removals = self.user_removals();
-        let removals = user_removals.iter().filter(|one| one.step.is_some());
-        let deleted = btree::set(removals.map(|one| one.name.as_str()));
-        let early = [
-            self.new_users(),
-            self.new_bindings(true),
-            self.new_rights(),
-            self.new_bindings(false),
-            self.changed_quotas(),
-        ];
-        let late = [
-            self.right_removals(&deleted),
-            self.binding_removals(false),
-            user_removals,
-            self.binding_removals(true),
-        ];
-        let mut trial = ControllerState::clone(&self.state);
-        let mut tried = |mut one: FileDifference| match kind_of(&one)
-            .map(|kind| self.try_on(&mut trial, kind))
-        {
-            Some(Err(failure)) => {
-                one.step = None;
-                Draft(one).refused(failure)
-            }
-            _ => one,
-        };
-        Ordered {
-            early: early.into_iter().flatten().map(&mut tried).collect(),
-            late: late.into_iter().flatten().map(&mut tried).collect(),
-        }
+    /// Whether that user can log in already, so that a new right gives them nothing else.
+    fn is_established(&self, name: &str) -> bool {
+        let users = self.users();
+        name == WILDCARD
+            || users.by_name.contains_key(name)
+            || users.bindings.subjects.contains(name)
     }
 
-    /// Checks the caller's rights, and whether additions fit the cluster's limits after those before them.
-    fn try_on(&self, trial: &mut ControllerState, kind: &Kind) -> Result<(), Failure> {
-        self.check_step(kind)?;
-        let (access, users) = (&self.core.node.access, &self.core.users);
+    /// New rights and allowances of those who are there.
+    pub(super) fn new_grants(&self) -> Vec<FileDifference> {
+        let bindings = self.new_bindings(|one| !one.deny && self.is_established(&one.principal));
+        [self.new_rights(true), bindings].concat()
+    }
+
+    /// New users and passwords, and what they are allowed.
+    pub(super) fn arrivals(&self) -> Vec<FileDifference> {
+        let bindings = self.new_bindings(|one| !one.deny && !self.is_established(&one.principal));
+        [self.new_users(), self.new_rights(false), bindings].concat()
+    }
+
+    /// `trial` lacks the deleted users, whose rights and allowances have gone with them.
+    pub(super) fn revocations(&self, trial: &ControllerState) -> Vec<FileDifference> {
+        let users = &trial.sections.users;
+        let caller = self
+            .context
+            .principal()
+            .filter(|_| self.depends_on_rights());
+        let own = btree::set(
+            caller
+                .into_iter()
+                .flat_map(|it| users.bindings.of(it.requester())),
+        );
+        let bindings = self.binding_removals(users, false, |one| {
+            (one.resource == BindingResource::Cluster as i32 && own.contains(one))
+                .then(|| OWN_WAY_IN.to_owned())
+        });
+        [self.right_removals(users), bindings].concat()
+    }
+
+    pub(super) fn denial_removals(&self, spared: &Spared) -> Vec<FileDifference> {
+        self.binding_removals(self.users(), true, |one| {
+            let is_covered = |name: &&String| pattern_covers(&one.name, one.prefix, name);
+            let guarded = match one.to_wire().resource() {
+                BindingResource::Topic => spared
+                    .topics
+                    .iter()
+                    .find(is_covered)
+                    .map(|name| ("topic", name)),
+                BindingResource::Group => spared
+                    .queues
+                    .iter()
+                    .find(is_covered)
+                    .map(|name| ("queue", name)),
+                _ => None,
+            };
+            let limited = one
+                .user()
+                .and_then(|name| spared.users.get(name))
+                .map(|name| ("user", name));
+            let (kind, name) = guarded
+                .or(limited)
+                .filter(|_| Guard::SparedKeepsDenials.is_in())?;
+            Some(format!("it applies to {kind} {name}, which is spared"))
+        })
+    }
+
+    /// What a step's own call checks beside its command.
+    pub(super) fn check_access_step(
+        &self,
+        trial: &ControllerState,
+        kind: &Kind,
+    ) -> Result<(), Failure> {
         match kind {
-            Kind::CreateUser(create) => {
-                let put = PutUser {
-                    name: create.name.clone(),
-                    creation: Some(1),
-                    password: None,
-                    remove_password: false,
-                    write_quota: None,
-                    read_quota: None,
-                };
-                put.apply(trial)?;
-                if create.password.is_some() {
-                    access.check_settable(&create.name)?;
-                }
-                users.check_name_is_new(&create.name)
-            }
-            Kind::UpdateUser(update) => access.check_settable(&update.name),
-            Kind::CreateAcls(create) => {
-                let (grant, revoke) = (acl_records(&create.acls)?, Vec::new());
-                ChangeAcls { grant, revoke }.apply(trial).map(drop)
-            }
             Kind::CreateBindings(create) => {
-                let add = create.bindings.iter().map(Binding::try_from);
-                let (add, remove) = (add.collect::<Result<Vec<_>, _>>()?, BTreeSet::new());
-                users.check_not_denied_by(add.clone(), self.context)?;
-                ChangeBindings { add, remove }.apply(trial).map(drop)
+                let new = parse_bindings(&create.bindings)?;
+                self.core.users.check_not_denied_by(new, self.context)
             }
             Kind::ChangeQuotas(change) => {
                 let known = &trial.sections.users;
@@ -107,7 +112,7 @@ impl Comparison<'_> {
                         known.user(name)?;
                     }
                 }
-                quota_changes(change)?.apply(trial).map(drop)
+                Ok(())
             }
             _ => Ok(()),
         }
@@ -170,7 +175,7 @@ impl Comparison<'_> {
         all
     }
 
-    fn user_removals(&self) -> Vec<FileDifference> {
+    pub(super) fn user_removals(&self) -> Vec<FileDifference> {
         let (users, wanted, mut all) = (self.users(), &self.wanted, Vec::new());
         if !self.prunes(FileSection::Users) {
             return all;
@@ -179,13 +184,12 @@ impl Comparison<'_> {
         let mut named = btree::set(allowed.filter_map(Binding::user));
         named.extend(wanted.rights.iter().map(|(name, _)| name.as_str()));
         named.extend(wanted.quotas.keys().map(String::as_str));
-        for (name, user) in &users.by_name {
+        for name in users.by_name.keys() {
             if wanted.users.contains_key(name) || self.is_links_user(name) {
                 continue;
             }
-            let tokens = users.tokens.values().filter(|token| token.user == *name);
-            let (rights, tokens) = (user.acls.len(), tokens.count());
-            let details = vec![format!("with {rights} right(s) and {tokens} token(s)")];
+            let request = v1::DeleteUserRequest { name: name.clone() };
+            let details = self.what_goes(&request);
             let draft = Draft::new(FileSection::Users, name, FileEffect::Remove, details);
             all.push(if self.caller() == Some(name.as_str()) {
                 draft.spared(OWN_WAY_IN)
@@ -194,18 +198,30 @@ impl Comparison<'_> {
             } else if let Err(failure) = self.core.users.check_deletable(name, users) {
                 draft.spared(failure.message)
             } else {
-                let name = name.clone();
-                draft.step(Kind::DeleteUser(v1::DeleteUserRequest { name }))
+                draft.step(Kind::DeleteUser(request))
             });
         }
         all
     }
 
-    fn new_rights(&self) -> Vec<FileDifference> {
+    /// A line for each thing that goes with a user.
+    fn what_goes(&self, request: &v1::DeleteUserRequest) -> Vec<String> {
+        let mut after = ControllerState::clone(&self.state);
+        // It cannot fail.
+        _ = request.resolve(self.core, &mut after);
+        let edits = Difference::new(&self.state, &after).edits().into_iter();
+        let lines = edits
+            .filter(|one| one.name != "user")
+            .filter_map(|one| Some(format!("{}: {}", one.name, one.before?)));
+        lines.collect()
+    }
+
+    fn new_rights(&self, of_established: bool) -> Vec<FileDifference> {
         let mut new = Vec::new();
         for (name, acl) in &self.wanted.rights {
             let user = self.users().by_name.get(name);
-            if user.is_none_or(|user| !user.acls.contains(acl)) {
+            if user.is_some() == of_established && user.is_none_or(|user| !user.acls.contains(acl))
+            {
                 new.push(acl.to_wire(name));
             }
         }
@@ -218,28 +234,30 @@ impl Comparison<'_> {
         )
     }
 
-    /// A deleted user's rights go with them.
-    fn right_removals(&self, deleted: &BTreeSet<&str>) -> Vec<FileDifference> {
+    fn right_removals(&self, users: &Users) -> Vec<FileDifference> {
         let (mut surplus, mut all) = (Vec::new(), Vec::new());
         if !self.prunes(FileSection::Rights) {
             return all;
         }
         let own = self.caller().filter(|_| self.depends_on_rights());
-        for (name, user) in &self.users().by_name {
+        for (name, user) in &users.by_name {
             for acl in &user.acls {
                 let is_links = |link: &Following| {
                     let followed = link.users.get(name);
                     followed.is_some_and(|it| it.creation == user.creation && it.acls.contains(acl))
                 };
-                if deleted.contains(name.as_str())
-                    || self.wanted.rights.contains(&(name.clone(), acl.clone()))
+                if self.wanted.rights.contains(&(name.clone(), acl.clone()))
                     || self.has_link(is_links)
                 {
                     continue;
                 }
                 let wire = acl.to_wire(name);
                 match own == Some(name.as_str()) && administers_cluster(acl) {
-                    true => all.push(own_way_in(FileSection::Rights, rights::describe(&wire))),
+                    true => all.push(spared(
+                        FileSection::Rights,
+                        rights::describe(&wire),
+                        OWN_WAY_IN.to_owned(),
+                    )),
                     false => surplus.push(wire),
                 }
             }
@@ -250,9 +268,9 @@ impl Comparison<'_> {
         all
     }
 
-    fn new_bindings(&self, deny: bool) -> Vec<FileDifference> {
+    pub(super) fn new_bindings(&self, is_due: impl Fn(&Binding) -> bool) -> Vec<FileDifference> {
         let listed = self.wanted.bindings.iter();
-        let new = listed.filter(|one| one.deny == deny && !self.users().bindings.contains(one));
+        let new = listed.filter(|one| is_due(one) && !self.users().bindings.contains(one));
         let new = Vec::from_iter(new.map(Binding::to_wire));
         let kind = |bindings| Kind::CreateBindings(v1::CreateBindingsRequest { bindings });
         in_steps(
@@ -263,27 +281,30 @@ impl Comparison<'_> {
         )
     }
 
-    fn binding_removals(&self, deny: bool) -> Vec<FileDifference> {
-        let (stored, mut surplus, mut all) = (&self.users().bindings, Vec::new(), Vec::new());
+    fn binding_removals(
+        &self,
+        users: &Users,
+        deny: bool,
+        why_spared: impl Fn(&Binding) -> Option<String>,
+    ) -> Vec<FileDifference> {
+        let (mut surplus, mut all) = (Vec::new(), Vec::new());
         if !self.prunes(FileSection::Bindings) {
             return all;
         }
-        let caller = self
-            .context
-            .principal()
-            .filter(|_| self.depends_on_rights());
-        let own = btree::set(caller.into_iter().flat_map(|it| stored.of(it.requester())));
-        for one in &stored.sorted {
+        for one in &users.bindings.sorted {
             if one.deny != deny
                 || self.wanted.bindings.contains(one)
                 || self.has_link(|link| link.bindings.contains(one))
             {
                 continue;
             }
-            let wire = one.to_wire();
-            match !deny && wire.resource() == BindingResource::Cluster && own.contains(one) {
-                true => all.push(own_way_in(FileSection::Bindings, bindings::describe(&wire))),
-                false => surplus.push(wire),
+            match (why_spared(one), one.to_wire()) {
+                (Some(why), wire) => all.push(spared(
+                    FileSection::Bindings,
+                    bindings::describe(&wire),
+                    why,
+                )),
+                (None, wire) => surplus.push(wire),
             }
         }
         let kind = |bindings| Kind::DeleteBindings(v1::DeleteBindingsRequest { bindings });
@@ -292,13 +313,18 @@ impl Comparison<'_> {
         all
     }
 
-    fn changed_quotas(&self) -> Vec<FileDifference> {
+    pub(super) fn changed_quotas(&self) -> Vec<FileDifference> {
         let (users, listed) = (self.users(), &self.wanted.quotas);
         let stored = quotas(users);
         let (mut changed, mut removed) = (Vec::new(), Vec::new());
         for name in btree::set(stored.iter().map(|one| &one.user).chain(listed.keys())) {
             let before = users.quota(name);
-            let prunes = self.prunes(FileSection::Quotas) && !self.is_links_user(name);
+            let is_surplus = self.prunes(FileSection::Users)
+                && users.by_name.contains_key(name)
+                && !self.wanted.users.contains_key(name);
+            // A deleted user's quota has gone with them, and a spared one's stays.
+            let prunes =
+                self.prunes(FileSection::Quotas) && !self.is_links_user(name) && !is_surplus;
             let (write, read) = if prunes { (0, 0) } else { before };
             let (new_write, new_read) = listed
                 .get(name)
@@ -341,8 +367,8 @@ fn administers_cluster(acl: &AclRecord) -> bool {
     acl.right == AclRight::Admin as i32 && kinds.contains(&acl.resource)
 }
 
-fn own_way_in(section: FileSection, what: String) -> FileDifference {
-    Draft::new(section, "", FileEffect::Remove, vec![what]).spared(OWN_WAY_IN)
+fn spared(section: FileSection, what: String, why: String) -> FileDifference {
+    Draft::new(section, "", FileEffect::Remove, vec![what]).spared(why)
 }
 
 /// As few steps as one call's limit allows.

@@ -1,7 +1,7 @@
 //! The cluster as a file.
 
-use super::{Files, queues, settings::or_none, sizes, tenants, to_see, topic_settings};
-use crate::access::Need;
+use super::{Files, settings::or_none, sizes, tenants, to_see, topic_settings};
+use crate::{access::Need, difference::queue_configs};
 use imprint_node_base::{
     access::{Resource, Right, bindings::Binding, users::Users},
     failure::{Failure, Subreason},
@@ -93,7 +93,7 @@ impl Files<'_> {
     ) -> Result<Vec<v1::FileQueue>, Failure> {
         let mut all = Vec::new();
         for name in state.sections.configs.groups.keys() {
-            let config = queues::configs_of(state, name);
+            let config = queue_configs(state, name);
             if !config.is_empty() {
                 self.check_visible(Resource::Group(name), "queue", context)?;
                 all.push(v1::FileQueue {

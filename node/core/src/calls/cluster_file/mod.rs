@@ -1,17 +1,18 @@
 //! Exports a cluster as one file, and makes a cluster match such a file.
 //!
-//! A comparison checks the whole file, finds each difference in one state of the controller, and tries out its change. The result
-//! is a list of steps, each a request and a digest of what it replaces. The client shows them and sends them back one by one. So no
+//! A comparison checks the whole file, finds each difference in one state of the controller, and rehearses the changes in order. The result
+//! is a list of steps, each a request with digests of what it replaces and of its risks. The client shows them and sends them back one by one. So no
 //! node keeps a plan, and a forged step does nothing that its caller could not do anyway.
 //!
-//! The order of the steps works on an empty cluster, and wherever it stops, nobody has a right that neither the cluster nor the
-//! file gave them: see [`Files::compare`].
+//! The order of the steps works on an empty cluster, and wherever it stops, nobody has access that they have neither before
+//! the first step nor after the last: see [`Comparison::in_order`].
 
 mod access;
 mod check;
 mod config_value;
 mod export;
 mod queues;
+mod rehearsal;
 mod settings;
 mod step;
 mod tenants;
@@ -22,7 +23,7 @@ pub use check::check_file;
 pub(super) use export::to_export_file;
 pub(super) use step::to_apply;
 
-use crate::{Core, access::Need};
+use crate::{Core, access::Need, difference::edits_between, guards::Guard};
 use check::Wanted;
 use futures_util::FutureExt;
 use imprint_node_base::{
@@ -33,7 +34,8 @@ use imprint_node_base::{
 };
 use imprint_node_state::controller::{ControllerState, settings::Settings};
 use imprint_proto::v1::{self, FileDifference, FileEffect, FileSection, file_step::Kind};
-use std::sync::Arc;
+use rehearsal::Rehearsal;
+use std::{collections::BTreeSet, sync::Arc};
 
 pub(super) struct Files<'a>(pub &'a Core);
 
@@ -117,34 +119,7 @@ impl Files<'_> {
             wanted: Wanted::check(&file, max_batch_bytes)?,
             state: core.router.current_state(context).await?,
         };
-        let access = comparison.of_access();
-        let settings = comparison.of_settings(&access.early).boxed().await;
-        let mut trial = ControllerState::clone(&comparison.state);
-        let tenants = comparison.of_tenants(&mut trial).boxed().await;
-        let topics = comparison.of_topics(&settings.early, trial).boxed();
-        let topics = topics.await?;
-        let queues = comparison.of_queues().boxed().await;
-        let in_order = [
-            // Defaults and limits, which new topics follow.
-            settings.early,
-            tenants,
-            topics.early,
-            // After their dead-letter topics.
-            queues,
-            // Users, denials, rights and quotas.
-            access.early,
-            // Deletions, for which the caller may need a right that goes next.
-            topics.late,
-            // Rights, users and denials that go.
-            access.late,
-            // The settings of logins, once users can log in.
-            settings.late,
-        ];
-        let mut differences = Vec::from_iter(in_order.into_iter().flatten());
-        for step in differences.iter_mut().filter_map(|one| one.step.as_mut()) {
-            let kind = step.kind.as_ref();
-            step.premise = kind.map_or(0, |kind| step::premise(kind, &comparison.state));
-        }
+        let differences = comparison.in_order().boxed().await;
         Ok(v1::CompareClusterResponse {
             differences,
             warnings: comparison.wanted.warnings,
@@ -152,7 +127,66 @@ impl Files<'_> {
     }
 }
 
+/// What pruning would remove and does not. Each keeps what guards or limits it.
+#[derive(Default)]
+struct Spared {
+    topics: BTreeSet<String>,
+    queues: BTreeSet<String>,
+    users: BTreeSet<String>,
+}
+
 impl Comparison<'_> {
+    async fn in_order(&self) -> Vec<FileDifference> {
+        let mut so_far = Rehearsal {
+            state: ControllerState::clone(&self.state),
+            differences: Vec::new(),
+        };
+        let so_far = &mut so_far;
+        let (mut denials, mut spared) = (self.new_bindings(|one| one.deny), Spared::default());
+        let (deletions, grants, arrivals) =
+            (self.user_removals(), self.new_grants(), self.arrivals());
+        let may_gain_rights =
+            self.caller().is_some() && !(grants.is_empty() && arrivals.is_empty());
+        let settings = self.of_settings(may_gain_rights).boxed().await;
+        let has_new_minimum = topics::changes_minimum(&settings.early);
+        if Guard::DenialsComeFirst.is_in() {
+            self.rehearse(so_far, std::mem::take(&mut denials)).await;
+        }
+        // Defaults and limits, which new topics follow.
+        self.rehearse(so_far, settings.early).await;
+        self.rehearse(so_far, self.of_tenants().boxed().await).await;
+        let topics = self.of_topics(has_new_minimum, &so_far.state).boxed().await;
+        self.rehearse(so_far, topics).await;
+        // After their dead-letter topics.
+        self.rehearse(so_far, self.of_queues().boxed().await).await;
+        // A user who goes must not get what is allowed to all.
+        self.rehearse(so_far, deletions).await;
+        self.rehearse(so_far, grants).await;
+        // The caller may need a right that goes next.
+        self.rehearse(so_far, self.topic_removals().boxed().await)
+            .await;
+        for one in so_far.differences.iter().filter(|one| one.spared) {
+            match one.section() {
+                FileSection::Topics => &mut spared.topics,
+                FileSection::Queues => &mut spared.queues,
+                FileSection::Users => &mut spared.users,
+                _ => continue,
+            }
+            .insert(one.name.clone());
+        }
+        self.rehearse(so_far, self.tenant_removals(&spared)).await;
+        let revocations = self.revocations(&so_far.state);
+        self.rehearse(so_far, revocations).await;
+        // Those who can log in for the first time must not get a right that goes.
+        self.rehearse(so_far, arrivals).await;
+        self.rehearse(so_far, denials).await;
+        self.rehearse(so_far, self.changed_quotas()).await;
+        self.rehearse(so_far, self.denial_removals(&spared)).await;
+        // The settings of logins, once users can log in.
+        self.rehearse(so_far, settings.late).await;
+        std::mem::take(&mut so_far.differences)
+    }
+
     fn prunes(&self, section: FileSection) -> bool {
         self.request.prune.contains(&(section as i32))
     }
@@ -195,8 +229,8 @@ impl Draft {
 
     fn step(mut self, kind: Kind) -> FileDifference {
         self.0.step = Some(v1::FileStep {
-            premise: 0,
             kind: Some(kind),
+            ..Default::default()
         });
         self.0
     }
@@ -224,7 +258,7 @@ impl Draft {
     }
 
     fn withheld(mut self, problem: String) -> FileDifference {
-        self.0.problem = problem;
+        (self.0.problem, self.0.step) = (problem, None);
         self.0
     }
 
@@ -250,14 +284,15 @@ fn kind_of(difference: &FileDifference) -> Option<&Kind> {
 
 /// A line for each value that differs.
 fn changed_values(before: &Settings, after: &Settings) -> Vec<String> {
-    let names = btree::set(before.keys().chain(after.keys()));
-    let lines = names.into_iter().filter_map(|name| {
-        Some(match (before.get(name), after.get(name)) {
-            (old, new) if old == new => return None,
-            (Some(old), Some(new)) => format!("{name}: {old} → {new}"),
-            (Some(old), None) => format!("{name}: {old} → not set"),
-            (None, new) => format!("{name}: {}", new?),
-        })
-    });
+    let lines = edits_between(before, after)
+        .into_iter()
+        .map(|one| match (one.before, one.after) {
+            (Some(old), new) => format!(
+                "{}: {old} → {}",
+                one.name,
+                new.as_deref().unwrap_or("not set")
+            ),
+            (None, new) => format!("{}: {}", one.name, new.unwrap_or_default()),
+        });
     lines.collect()
 }

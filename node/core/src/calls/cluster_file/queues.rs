@@ -1,7 +1,7 @@
 //! The differences of queues' settings, which are their groups' configs. No step touches a queue's messages or offsets.
 
 use super::{Comparison, Draft, changed_values, note};
-use crate::{Core, ask_each};
+use crate::{Core, ask_each, difference::queue_configs, queues::QueueDetail};
 use futures_util::FutureExt;
 use imprint_node_base::{
     access::{Resource, Right},
@@ -10,26 +10,13 @@ use imprint_node_base::{
     support::btree,
 };
 use imprint_node_state::controller::{
-    ControllerState,
-    configs::{ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, Definition, GROUP, directs},
+    configs::{ChangeConfigs, DEAD_LETTER_TOPIC},
     settings::Settings,
 };
 use imprint_proto::v1::{self, FileDifference, FileEffect, FileSection, file_step::Kind};
 
-/// A group's configs as a file lists them: without the node's own records, and with what its dead letters hold.
-pub(super) fn configs_of(state: &ControllerState, group: &str) -> Settings {
-    let stored = state.sections.configs.groups.get(group);
-    let mut own = stored.cloned().unwrap_or_default();
-    own.retain(|name, _| Definition::find(GROUP, name).is_some());
-    if directs(own.get(DEAD_LETTER_TOPIC.name).map(String::as_str)) {
-        let copies = own.entry(DEAD_LETTER_COPIES.name.to_owned());
-        copies.or_insert_with(|| false.to_string());
-    }
-    own
-}
-
 /// The command for a step, unless a name or a value is invalid.
-fn command(core: &Core, change: &v1::FileQueueChange) -> Result<ChangeConfigs, Failure> {
+pub(super) fn command(core: &Core, change: &v1::FileQueueChange) -> Result<ChangeConfigs, Failure> {
     let set = change.set.clone().into_iter();
     let set = set.map(|(name, value)| (name, Some(value)));
     let unset = change.unset.iter().map(|name| (name.clone(), None));
@@ -62,7 +49,7 @@ impl Comparison<'_> {
     }
 
     /// A queue's configs once the file is applied.
-    pub(super) fn configs_after(&self, name: &str, before: &Settings) -> Settings {
+    fn configs_after(&self, name: &str, before: &Settings) -> Settings {
         let mut links = self.state.active_followings();
         let prunes = self.prunes(FileSection::Queues)
             && !links.any(|(_, link)| link.queues.contains_key(name))
@@ -83,7 +70,7 @@ impl Comparison<'_> {
         {
             return vec![draft(FileEffect::Change, Vec::new()).refused(failure)];
         }
-        let before = configs_of(&self.state, name);
+        let before = queue_configs(&self.state, name);
         let after = self.configs_after(name, &before);
         let mut all = Vec::new();
         if before != after {
@@ -97,6 +84,11 @@ impl Comparison<'_> {
             let change = change_between(name, &before, &after);
             if listed.is_some() {
                 draft.resets(&change.unset);
+            }
+            if listed.is_none()
+                && let Some(why) = self.why_spared(name).await
+            {
+                return vec![draft.spared(why)];
             }
             let trial = self.try_queue(&change).await;
             all.push(match trial {
@@ -112,6 +104,28 @@ impl Comparison<'_> {
             }
         }
         all
+    }
+
+    /// A topic that a queue has begun to read is spared, so the queue stays with it.
+    async fn why_spared(&self, queue: &str) -> Option<String> {
+        self.prunes_topics().then_some(())?;
+        let as_node = CallContext::node(self.context.left());
+        let begun = match self
+            .core
+            .queues
+            .describe_queues(queue, QueueDetail::State, &as_node)
+            .await
+        {
+            Ok(begun) => begun,
+            Err(failure) => {
+                return Some(format!("it is unknown what it reads: {}", failure.message));
+            }
+        };
+        let mut topics = begun
+            .iter()
+            .filter_map(|one| self.state.topics.get(&one.topic));
+        let topic = topics.find(|topic| self.is_surplus(topic))?;
+        Some(format!("it reads topic {}, which is spared", topic.name))
     }
 
     async fn try_queue(&self, change: &v1::FileQueueChange) -> Result<(), Failure> {

@@ -1,6 +1,6 @@
 //! The differences of the cluster's settings. A file has those that a command has set, not those of the nodes' own configuration.
 
-use super::{Comparison, Draft, Ordered, kind_of};
+use super::{Comparison, Draft, Ordered};
 use crate::access::rules::to_configure_cluster;
 use imprint_node_base::{
     access::users::is_sso, config::keys, failure::Failure, request::CallContext,
@@ -14,8 +14,8 @@ pub(super) fn or_none(value: &str) -> &str {
 }
 
 impl Comparison<'_> {
-    /// The settings of logins are late. `of_access` are the users and rights that are added before those.
-    pub(super) async fn of_settings(&self, of_access: &[FileDifference]) -> Ordered {
+    /// The settings of logins are late. The caller `may_gain_rights` by the steps before those.
+    pub(super) async fn of_settings(&self, may_gain_rights: bool) -> Ordered {
         let (stored, wanted) = (
             &self.state.sections.cluster_settings.set,
             &self.wanted.settings,
@@ -51,8 +51,6 @@ impl Comparison<'_> {
                 .push(self.change_of_settings(general, false).await);
         }
         if logins != nothing {
-            let may_gain_rights =
-                self.caller().is_some() && of_access.iter().any(|one| kind_of(one).is_some());
             all.late
                 .push(self.change_of_settings(logins, may_gain_rights).await);
         }
@@ -61,7 +59,7 @@ impl Comparison<'_> {
 
     async fn change_of_settings(
         &self,
-        mut request: v1::UpdateClusterConfigRequest,
+        request: v1::UpdateClusterConfigRequest,
         may_gain_rights: bool,
     ) -> FileDifference {
         let mut draft = Draft::new(
@@ -80,11 +78,9 @@ impl Comparison<'_> {
         };
         // Without the caller, so that only the values are judged.
         let (users, as_node) = (&self.core.users, CallContext::node(self.context.left()));
-        match Box::pin(users.update_cluster_config(trial.clone(), &as_node)).await {
-            Ok(after) => draft.0.risks = after.risks,
-            Err(failure) => return draft.refused(failure),
+        if let Err(failure) = Box::pin(users.update_cluster_config(trial.clone(), &as_node)).await {
+            return draft.refused(failure);
         }
-        request.accept_risks = !draft.0.risks.is_empty();
         draft.resets(&request.unset);
         let kind = Kind::UpdateClusterConfig(request);
         match Box::pin(users.update_cluster_config(trial, self.context)).await {

@@ -1,123 +1,93 @@
-//! Takes one step of a comparison, unless what it replaces has changed.
+//! The steps of a comparison. Each is an ordinary change, which is refused if it would do more than the comparison has shown.
 
-use super::{Comparison, Files, check, queues, tenants, topics::creation_warnings};
+use super::{Files, check, queues, topics::creation_warnings};
 use crate::{
     Core,
-    access::{Need, Rule},
+    access::{Need, Rule, rules::whole},
+    changes::Resolve,
+    difference::Difference,
+    guards::Guard,
     users::{acl_records, check_count},
 };
 use futures_util::FutureExt;
 use imprint_node_base::{
     access::{Principal, Resource, Right},
     failure::{Failure, Reason},
+    finding::Code,
     request::CallContext,
-    support::btree,
 };
 use imprint_node_state::controller::{
-    ControllerState, kafka_access::ChangeQuotas, settings::Settings, users::ChangeAcls,
+    ControllerState, configs::DEAD_LETTER_TOPIC, kafka_access::ChangeQuotas, mutation::Mutation,
+    users::ChangeAcls,
 };
 use imprint_proto::v1::{self, file_step::Kind};
-use std::collections::HashMap;
-use xxhash_rust::xxh3::xxh3_64;
 
 /// The handler refuses a request without a step.
 pub(crate) fn to_apply<'a>(request: &'a v1::ApplyStepRequest, caller: &Principal) -> Vec<Need<'a>> {
     let kind = request.step.as_ref().and_then(|step| step.kind.as_ref());
-    kind.map_or(Vec::new(), |kind| needs(kind, caller))
+    kind.map_or(Vec::new(), |kind| request_of(kind).needs(caller))
 }
 
-/// The rights of the step's own call.
-fn needs<'a>(kind: &'a Kind, caller: &Principal) -> Vec<Need<'a>> {
+pub(super) fn request_of(kind: &Kind) -> &dyn Resolve {
     match kind {
-        Kind::UpdateClusterConfig(request) => request.needs(caller),
-        Kind::SetTenant(request) => request.needs(caller),
-        Kind::DeleteTenant(request) => request.needs(caller),
-        Kind::CreateTopic(request) => request.needs(caller),
-        Kind::AddPartitions(request) => request.needs(caller),
-        Kind::UpdateTopic(request) => request.needs(caller),
-        Kind::DeleteEmptyTopic(request) => request.needs(caller),
-        Kind::ChangeQueue(change) => vec![(Right::AlterConfigs, Resource::Group(&change.name))],
-        Kind::CreateUser(request) => request.needs(caller),
-        Kind::UpdateUser(request) => request.needs(caller),
-        Kind::CreateAcls(request) => request.needs(caller),
-        Kind::DeleteAcls(request) => request.needs(caller),
-        Kind::CreateBindings(request) => request.needs(caller),
-        Kind::DeleteBindings(request) => request.needs(caller),
-        Kind::ChangeQuotas(_) => vec![(Right::AlterConfigs, Resource::Cluster)],
-        Kind::DeleteUser(request) => request.needs(caller),
+        Kind::UpdateClusterConfig(request) => request,
+        Kind::SetTenant(request) => request,
+        Kind::DeleteTenant(request) => request,
+        Kind::CreateTopic(request) => request,
+        Kind::AddPartitions(request) => request,
+        Kind::UpdateTopic(request) => request,
+        Kind::DeleteEmptyTopic(request) => request,
+        Kind::ChangeQueue(request) => request,
+        Kind::CreateUser(request) => request,
+        Kind::UpdateUser(request) => request,
+        Kind::CreateAcls(request) => request,
+        Kind::DeleteAcls(request) => request,
+        Kind::CreateBindings(request) => request,
+        Kind::DeleteBindings(request) => request,
+        Kind::ChangeQuotas(request) => request,
+        Kind::DeleteUser(request) => request,
     }
 }
 
-impl Comparison<'_> {
-    pub(super) fn check_step(&self, kind: &Kind) -> Result<(), Failure> {
-        let caller = self.context.principal();
-        caller.map_or(Ok(()), |caller| self.check(&needs(kind, caller)))
+impl Rule for v1::FileQueueChange {
+    fn needs(&self, _: &Principal) -> Vec<Need<'_>> {
+        vec![(Right::AlterConfigs, Resource::Group(&self.name))]
+    }
+
+    fn actions(&self) -> Vec<String> {
+        whole(self).into()
+    }
+
+    fn accepts(&self) -> Option<Vec<Code>> {
+        let is_listed = self.set.contains_key(DEAD_LETTER_TOPIC.name);
+        Some(Vec::from_iter(is_listed.then_some(Code::LosesDeadLetters)))
     }
 }
 
-/// A digest of what a step replaces. No earlier step of the same comparison changes that.
-pub(super) fn premise(kind: &Kind, state: &ControllerState) -> u64 {
-    let users = &state.sections.users;
-    let tenant = |prefix: &str| {
-        let stored = tenants::stored(state, prefix);
-        format!(
-            "{} {:?}",
-            stored.is_some(),
-            tenants::fields(stored.as_ref())
-        )
-    };
-    let present = match kind {
-        Kind::UpdateClusterConfig(change) => {
-            let stored = &state.sections.cluster_settings.set;
-            named_values(stored, &change.set, &change.unset)
-        }
-        Kind::SetTenant(set) => tenant(set.tenant.as_ref().map_or("", |it| &it.prefix)),
-        Kind::DeleteTenant(delete) => tenant(&delete.prefix),
-        Kind::AddPartitions(add) => {
-            let topic = state.topics.get(&add.topic);
-            format!("{:?}", topic.map(|it| (it.topic_id, it.partitions.len())))
-        }
-        Kind::UpdateTopic(update) => {
-            let topic = state.topics.get(&update.name);
-            let values = topic.map(|it| named_values(&it.settings, &update.set, &update.unset));
-            format!("{:?} {values:?}", topic.map(|it| it.topic_id))
-        }
-        Kind::DeleteEmptyTopic(delete) => {
-            format!("{:?}", state.topics.get(&delete.name).map(|it| it.topic_id))
-        }
-        Kind::ChangeQueue(change) => format!("{:?}", queues::configs_of(state, &change.name)),
-        Kind::UpdateUser(update) => {
-            let user = users.by_name.get(&update.name);
-            format!("{:?}", user.map(|it| (it.creation, it.password.is_some())))
-        }
-        Kind::DeleteUser(delete) => {
-            let user = users.by_name.get(&delete.name);
-            let tokens = users.tokens.iter().filter(|(_, it)| it.user == delete.name);
-            let ids = Vec::from_iter(tokens.map(|(id, _)| id));
-            format!("{:?} {ids:?}", user.map(|it| (it.creation, &it.acls)))
-        }
-        Kind::ChangeQuotas(change) => {
-            let quotas = change.quotas.iter().map(|one| users.quota(&one.user));
-            format!("{:?}", Vec::from_iter(quotas))
-        }
-        // A creation fails if the name is taken, and rights and bindings are named in full.
-        Kind::CreateTopic(_)
-        | Kind::CreateUser(_)
-        | Kind::CreateAcls(_)
-        | Kind::DeleteAcls(_)
-        | Kind::CreateBindings(_)
-        | Kind::DeleteBindings(_) => String::new(),
-    };
-    xxh3_64(present.as_bytes())
+impl Resolve for v1::FileQueueChange {
+    fn resolve(&self, core: &Core, state: &mut ControllerState) -> Result<(), Failure> {
+        queues::command(core, self)?.apply(state).map(drop)
+    }
 }
 
-fn named_values(stored: &Settings, set: &HashMap<String, String>, unset: &[String]) -> String {
-    let names = btree::set(set.keys().chain(unset));
-    let values = names.into_iter().map(|name| stored.get(name));
-    format!("{:?}", Vec::from_iter(values))
+impl Rule for v1::FileQuotaChange {
+    fn needs(&self, _: &Principal) -> Vec<Need<'_>> {
+        vec![(Right::AlterConfigs, Resource::Cluster)]
+    }
+
+    fn actions(&self) -> Vec<String> {
+        let changes = quota_changes(self).into_iter().flat_map(|all| all.changes);
+        changes.map(|one| format!("{one:?}")).collect()
+    }
 }
 
-pub(super) fn quota_changes(change: &v1::FileQuotaChange) -> Result<ChangeQuotas, Failure> {
+impl Resolve for v1::FileQuotaChange {
+    fn resolve(&self, _: &Core, state: &mut ControllerState) -> Result<(), Failure> {
+        quota_changes(self)?.apply(state).map(drop)
+    }
+}
+
+fn quota_changes(change: &v1::FileQuotaChange) -> Result<ChangeQuotas, Failure> {
     check_count("quotas", change.quotas.len())?;
     let mut changes = Vec::new();
     for one in &change.quotas {
@@ -137,12 +107,36 @@ impl Files<'_> {
             .kind
             .ok_or_else(|| Failure::invalid("step", "is required"))?;
         let state = core.router.current_state(context).await?;
-        if premise(&kind, &state) != step.premise {
-            let message = "this has changed since the comparison, so the step was not taken; apply the file again";
-            return Err(Failure::new(Reason::Stale, message));
+        if let Err(failure) = check_premise(core, &kind, step.premise, &state) {
+            let action = core.node.access.admit(request_of(&kind), context)?;
+            return action.finish(Err(failure));
         }
-        let warnings = take(core, kind, &state, context).boxed().await?;
+        let mut context = context.as_reviewed(step.risks);
+        if !Guard::NewRiskIsStale.is_in() {
+            context = context.accepting(Code::ALL.iter().copied());
+        }
+        let warnings = take(core, kind, &state, &context).boxed().await?;
         Ok(v1::ApplyStepResponse { warnings })
+    }
+}
+
+fn check_premise(
+    core: &Core,
+    kind: &Kind,
+    premise: u64,
+    state: &ControllerState,
+) -> Result<(), Failure> {
+    // It replaces nothing, and fails if the name is taken.
+    if matches!(kind, Kind::CreateTopic(_)) {
+        return Ok(());
+    }
+    let mut after = state.clone();
+    request_of(kind).resolve(core, &mut after)?;
+    let message =
+        "this has changed since the comparison, so the step was not taken; apply the file again";
+    match Difference::new(state, &after).premise() == premise {
+        true => Ok(()),
+        false => Err(Failure::new(Reason::Stale, message)),
     }
 }
 
@@ -167,9 +161,12 @@ async fn take(
             let topic = state.topics.get(&request.name);
             let topic = topic.ok_or_else(|| Failure::topic_not_found(&request.name))?;
             let action = core.node.access.admit(&request, context)?;
-            let result = core.admin.delete_if_empty(topic, context).boxed().await;
-            action.ended(result.as_ref().err());
-            result?;
+            let result = core
+                .admin
+                .delete_if_empty(topic, action.context(context))
+                .boxed()
+                .await;
+            action.finish(result)?;
         }
         Kind::ChangeQueue(change) => queues::apply(core, &change, context).boxed().await?,
         Kind::CreateUser(request) => _ = core.call(request, context).await?,
@@ -186,8 +183,7 @@ async fn take(
         Kind::CreateBindings(request) => _ = core.call(request, context).await?,
         Kind::DeleteBindings(request) => _ = core.call(request, context).await?,
         Kind::ChangeQuotas(change) => {
-            let change = quota_changes(&change)?;
-            let lines = Vec::from_iter(change.changes.iter().map(|one| format!("{one:?}")));
+            let (lines, change) = (change.actions(), quota_changes(&change)?);
             let changed = core
                 .users
                 .change_users(Right::AlterConfigs, change, lines, context);

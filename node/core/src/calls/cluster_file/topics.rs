@@ -1,12 +1,12 @@
 //! The differences of topics. None moves a replica, and none deletes a topic that has data.
 
 use super::{
-    Comparison, Draft, Ordered,
+    Comparison, Draft,
     check::WantedTopic,
-    kind_of, note, queues, tenants,
+    kind_of, note, tenants,
     topic_settings::{self, Compared, value_of},
 };
-use crate::{ask_each, users::checked_settings};
+use crate::ask_each;
 use futures_util::FutureExt;
 use imprint_node_base::{
     access::{Resource, Right},
@@ -16,14 +16,11 @@ use imprint_node_base::{
     version::TOPIC_PRUNING,
 };
 use imprint_node_state::controller::{
-    ControllerState, TopicRecord,
-    configs::DEAD_LETTER_TOPIC,
-    mutation::Mutation,
-    protection, redundancy,
-    settings::{self, CLEANUP_POLICY, Change, Settings, with_units},
+    ControllerState, TopicRecord, protection, redundancy,
+    settings::{self, Change, Settings, with_units},
 };
 use imprint_proto::v1::{self, FileDifference, FileEffect, FileSection, file_step::Kind};
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 /// A topic of the file.
 struct Listed<'a> {
@@ -55,57 +52,38 @@ impl Listed<'_> {
 }
 
 impl Comparison<'_> {
-    /// Deletions are late. `of_settings` come before, and `trial` has the file's tenants.
+    /// `trial` has the file's settings and tenants.
     pub(super) async fn of_topics(
         &self,
-        of_settings: &[FileDifference],
-        mut trial: ControllerState,
-    ) -> Result<Ordered, Failure> {
-        for kind in of_settings.iter().filter_map(kind_of) {
-            if let Kind::UpdateClusterConfig(change) = kind {
-                checked_settings(change)?.apply(&mut trial)?;
-            }
-        }
-        let defaults = topic_settings::cluster_defaults(self.core, &trial);
-        let listed = self.listed(&defaults, of_settings, &trial);
-        let (mut asks, mut early) = (Vec::new(), Vec::new());
+        has_new_minimum: bool,
+        trial: &ControllerState,
+    ) -> Vec<FileDifference> {
+        let defaults = topic_settings::cluster_defaults(self.core, trial);
+        let listed = Vec::from_iter(self.wanted.topics.iter().map(|(name, wanted)| Listed {
+            name,
+            wanted,
+            defaults: tenants::defaults_for(name, trial, &defaults),
+            has_new_minimum,
+        }));
+        let mut asks = Vec::new();
         for topic in &listed {
             asks.push(self.of_topic(topic).boxed());
         }
-        for difference in ask_each(asks).await.into_iter().flatten() {
-            early.push(self.fit_to_tenant(difference, &mut trial, &defaults));
-        }
-        let mut late = Vec::new();
-        if self.prunes(FileSection::Topics) && !self.request.keep_topics {
-            let (takers, mut asks) = (self.dead_letter_takers(), Vec::new());
-            for topic in self.state.topics.values() {
-                if self.is_surplus(topic) {
-                    asks.push(self.deletion(topic, takers.get(&topic.name)).boxed());
-                }
-            }
-            late = ask_each(asks).await;
-        }
-        Ok(Ordered { early, late })
+        ask_each(asks).await.into_iter().flatten().collect()
     }
 
-    fn listed(
-        &self,
-        defaults: &Settings,
-        of_settings: &[FileDifference],
-        trial: &ControllerState,
-    ) -> Vec<Listed<'_>> {
-        let least = keys::TOPICS_MIN_REPLICATION.path;
-        let has_new_minimum = of_settings.iter().any(|one| {
-            matches!(kind_of(one), Some(Kind::UpdateClusterConfig(change))
-                if change.set.contains_key(least) || change.unset.iter().any(|path| path == least))
-        });
-        let listed = self.wanted.topics.iter().map(|(name, wanted)| Listed {
-            name,
-            wanted,
-            defaults: tenants::defaults_for(name, trial, defaults),
-            has_new_minimum,
-        });
-        listed.collect()
+    pub(super) fn prunes_topics(&self) -> bool {
+        self.prunes(FileSection::Topics) && !self.request.keep_topics
+    }
+
+    pub(super) async fn topic_removals(&self) -> Vec<FileDifference> {
+        let mut asks = Vec::new();
+        for topic in self.state.topics.values() {
+            if self.prunes_topics() && self.is_surplus(topic) {
+                asks.push(self.deletion(topic).boxed());
+            }
+        }
+        ask_each(asks).await
     }
 
     async fn of_topic(&self, listed: &Listed<'_>) -> Vec<FileDifference> {
@@ -135,23 +113,20 @@ impl Comparison<'_> {
             }
         }
         let mut all = Vec::from_iter(replication(listed, topic.replication));
-        let policy = change.set.get(CLEANUP_POLICY.name);
-        let begins_compaction = policy.is_some_and(|policy| policy.contains("compact"));
-        let (mut updates, mut compacts_stored) = (Vec::new(), false);
+        let mut is_held_up = false;
         if change != Change::default() {
-            let (update, spares_stored) = self.update(listed, topic, change).boxed().await;
-            compacts_stored = begins_compaction && !spares_stored;
-            updates.push(update);
+            let update = self.update(listed, topic, change).boxed().await;
+            is_held_up = update.step.is_none();
+            all.push(update);
         }
-        if protection != Change::default() && updates.iter().all(|one| one.step.is_some()) {
-            updates.push(self.update(listed, topic, protection).boxed().await.0);
-        }
+        // After the settings, since it cannot be undone, and may break the compaction that they begin.
         let partitions = topic.partitions.len() as u32;
         if let Some(total) = wanted.partitions.filter(|total| *total != partitions) {
-            let growth = self.growth(listed, (partitions, total), compacts_stored);
-            all.push(growth.boxed().await);
+            all.push(self.growth(listed, (partitions, total)).boxed().await);
         }
-        all.extend(updates);
+        if protection != Change::default() && !is_held_up {
+            all.push(self.update(listed, topic, protection).boxed().await);
+        }
         if !unlisted.is_empty() {
             all.push(note(FileSection::Topics, name, unlisted));
         }
@@ -200,13 +175,7 @@ impl Comparison<'_> {
         }
     }
 
-    /// Growth cannot be undone, so it does not go ahead of a change that begins to compact stored messages.
-    async fn growth(
-        &self,
-        listed: &Listed<'_>,
-        (partitions, total): (u32, u32),
-        compacts_stored: bool,
-    ) -> FileDifference {
+    async fn growth(&self, listed: &Listed<'_>, (partitions, total): (u32, u32)) -> FileDifference {
         let (name, move_keys) = (listed.name, self.request.move_keys);
         let details = vec![format!("partitions: {partitions} → {total}")];
         let mut draft = listed.draft(FileEffect::Change, details);
@@ -215,27 +184,23 @@ impl Comparison<'_> {
                 "{name} has {partitions} partitions, and none can be removed to leave {total}: list {partitions}"
             ));
         }
+        if let Err(failure) = self.check(&[(Right::Alter, Resource::Topic(name))]) {
+            return draft.refused(failure);
+        }
         let request = |dry_run| v1::AddPartitionsRequest {
             topic: name.to_owned(),
             total,
             dry_run,
             move_keys,
         };
-        let preview = self.core.call(request(true), self.context).await;
         let kind = Kind::AddPartitions(request(false));
-        match preview {
-            Ok(preview) if !move_keys && !preview.key_warnings.is_empty() => draft.withheld(format!(
-                "{}: list {partitions} partition(s), pass --move-keys, or run `{}`",
-                preview.key_warnings.join(", and "),
-                suggest("topic add-partitions")
-                    .arg(name)
-                    .flag("--total", total)
-                    .switch("--move-keys")
-            )),
-            _ if !move_keys && compacts_stored => draft.withheld(format!(
-                "{name} is to be compacted, and added partitions move its keys, so compaction would keep their old values: list its \
-                 present partitions, or pass --move-keys"
-            )),
+        // The rehearsal judges it.
+        match self
+            .core
+            .admin
+            .add_partitions(request(true), self.context)
+            .await
+        {
             Ok(preview) => {
                 draft.0.warnings = preview.warnings;
                 draft.step(kind)
@@ -244,77 +209,47 @@ impl Comparison<'_> {
         }
     }
 
-    /// Also returns whether the change is known to delete no stored message.
     async fn update(
         &self,
         listed: &Listed<'_>,
         topic: &TopicRecord,
         change: Change,
-    ) -> (FileDifference, bool) {
+    ) -> FileDifference {
         let mut draft = listed.draft(FileEffect::Change, lines_of(&change, &topic.settings));
         let names = change.set.keys().chain(&change.unset);
         draft.resets(names.filter(|name| !listed.wanted.settings.contains_key(*name)));
-        let mut request = v1::UpdateTopicRequest {
+        let request = v1::UpdateTopicRequest {
             name: topic.name.clone(),
             set: with_units(&change.set),
             unset: change.unset,
             accept_deletion: false,
             move_keys: self.request.move_keys,
         };
-        let preview = v1::PreviewTopicUpdateRequest {
-            name: request.name.clone(),
-            set: request.set.clone(),
-            unset: request.unset.clone(),
+        let tried = async {
+            self.check(&[(Right::AlterConfigs, Resource::Topic(&topic.name))])?;
+            let update = self
+                .core
+                .admin
+                .update_command(&request, self.context)
+                .await?;
+            self.core.admin.try_update(update)
         };
-        let preview = match self.core.call(preview, self.context).await {
-            Ok(preview) => preview,
-            Err(failure) => {
-                let kind = Kind::UpdateTopic(request);
-                return (listed.failed(draft, kind, failure), false);
-            }
-        };
-        let deletes_stored = preview.deletes_stored();
-        if !preview.deletes.is_empty() {
-            let (name, what) = (listed.name, preview.deletes.join(", and "));
-            let line = format!("the settings of {name} could delete {what}");
-            // As in `topic alter`, a listed limit needs no consent for what it deletes only later.
-            match deletes_stored || !draft.0.risks.is_empty() {
-                true => draft.0.risks.push(line),
-                false => draft.0.details.push(line),
-            }
+        match tried.await {
+            Ok(_) => draft.step(Kind::UpdateTopic(request)),
+            Err(failure) => listed.failed(draft, Kind::UpdateTopic(request), failure),
         }
-        request.accept_deletion = deletes_stored;
-        draft.0.warnings = preview.warnings;
-        let moved = self.core.check_moved_keys(&request, self.context).await;
-        let kind = Kind::UpdateTopic(request);
-        (draft.tried(kind, moved.map(drop)), !deletes_stored)
     }
 
     /// Whether it is a topic that the file could list, and does not.
-    fn is_surplus(&self, topic: &TopicRecord) -> bool {
+    pub(super) fn is_surplus(&self, topic: &TopicRecord) -> bool {
         !topic.is_internal()
             && !self.wanted.topics.contains_key(&topic.name)
             && self.state.sections.mirrors.unpromoted(topic).is_none()
             && self.may(Right::Describe, Resource::Topic(&topic.name))
     }
 
-    /// By topic, a queue that sends it dead letters once the file is applied.
-    fn dead_letter_takers(&self) -> BTreeMap<String, String> {
-        let stored = self.state.sections.configs.groups.keys();
-        let mut takers = BTreeMap::new();
-        for queue in stored.chain(self.wanted.queues.keys()) {
-            let before = queues::configs_of(&self.state, queue);
-            if let Some(topic) = self
-                .configs_after(queue, &before)
-                .remove(DEAD_LETTER_TOPIC.name)
-            {
-                takers.insert(topic, queue.clone());
-            }
-        }
-        takers
-    }
-
-    async fn deletion(&self, topic: &Arc<TopicRecord>, taker: Option<&String>) -> FileDifference {
+    /// The rehearsal also spares a topic whose deletion has a risk.
+    async fn deletion(&self, topic: &Arc<TopicRecord>) -> FileDifference {
         let name = &topic.name;
         let draft = Draft::new(FileSection::Topics, name, FileEffect::Remove, Vec::new());
         if !self.may(Right::Delete, Resource::WholeTopic(name)) {
@@ -326,13 +261,7 @@ impl Comparison<'_> {
         if let Err(failure) = self.state.sections.restore.check_filled(topic) {
             return draft.spared(failure.message);
         }
-        match taker {
-            Some(queue) if self.may(Right::Describe, Resource::Group(queue)) => {
-                return draft.spared(format!("it takes the dead letters of queue {queue:?}"));
-            }
-            Some(_) => return draft.spared("it takes the dead letters of a queue"),
-            None => {}
-        }
+
         let (core, context) = (self.core, self.context);
         if let Err(failure) = core.control.need_feature(TOPIC_PRUNING, context).await {
             return draft.spared(failure.message);
@@ -351,6 +280,14 @@ impl Comparison<'_> {
             )),
         }
     }
+}
+
+pub(super) fn changes_minimum(of_settings: &[FileDifference]) -> bool {
+    let least = keys::TOPICS_MIN_REPLICATION.path;
+    of_settings.iter().any(|one| {
+        matches!(kind_of(one), Some(Kind::UpdateClusterConfig(change))
+            if change.set.contains_key(least) || change.unset.iter().any(|path| path == least))
+    })
 }
 
 pub(super) fn creation_warnings(created: v1::CreateTopicResponse) -> Vec<String> {

@@ -1,6 +1,6 @@
 //! Plans that reset and delete a consumer group or a queue.
 
-use super::{Draft, by_position, check_partitions, partial, topic_in};
+use super::{Draft, by_position, check_partitions, topic_in};
 use crate::{Core, access::Action, ask_each, queues::QueueDetail};
 use imprint_node_base::{
     access::{Resource, Right},
@@ -131,7 +131,7 @@ fn audited(
     result: Result<Vec<v1::SeekResult>, Failure>,
 ) -> Result<Vec<v1::SeekResult>, Failure> {
     match &result {
-        Ok(seeks) => action.ended_in_parts(seeks.iter().map(|one| one.reason.as_str())),
+        Ok(seeks) => action.ended_in_parts(seeks, false),
         Err(failure) => action.ended(Some(failure)),
     }
     result
@@ -209,7 +209,7 @@ pub(super) async fn deletion(
     let visible: usize = topics.values().map(Vec::len).sum();
     let count = match topics.len() == all {
         true => Figure::exact(visible as u64),
-        false => partial(visible, Missing::Hidden),
+        false => Figure::partial(visible as u64, Missing::Hidden),
     };
     let (kind, lost) = match is_queue {
         true => ("queue", "Partitions with delivery state"),
@@ -227,6 +227,9 @@ pub(super) async fn deletion(
         draft.fact(topic).text = abridged(each, MAX_LISTED);
     }
     draft.rests_on((is_queue, all, topics), "the group's offsets have changed");
+    if is_queue {
+        draft.add(Box::pin(core.queues.judge_deletion(name, context)).await?);
+    }
     Ok(draft)
 }
 

@@ -4,6 +4,8 @@
 //! shown that must still be true, such as the topic's id. A confirmation repeats the dry run, compares the premises, and then makes
 //! the change's own call with the plan's offsets. So no node keeps a plan, and a forged one does nothing that its caller could not do anyway.
 //!
+//! The risks come from [`crate::changes`], as for the call itself, which then accepts those and no others.
+//!
 //! A topic's deletion, an erasure and a queue's reset carry the topic's id into their commands. For the other changes, the premises are checked
 //! just before the command is proposed.
 
@@ -16,9 +18,12 @@ mod topics;
 
 use crate::{
     Core,
-    access::{Need, Rule},
+    access::{Need, Part},
+    changes::{self, Resolve},
 };
 use futures_util::FutureExt;
+use imprint_node_base::change::{Verdict, stale};
+use imprint_node_base::finding::{Code, Severity};
 use imprint_node_base::{
     access::Principal,
     failure::{Failure, Reason, Subreason},
@@ -26,7 +31,7 @@ use imprint_node_base::{
     support::btree,
 };
 use imprint_node_state::controller::{ControllerState, TopicRecord};
-use imprint_proto::v1::{self, Figure, Missing, change::Kind, position::At};
+use imprint_proto::v1::{self, change::Kind, position::At};
 use std::{collections::BTreeMap, fmt::Debug, sync::Arc};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -38,7 +43,7 @@ pub(super) fn needs<'a>(change: Option<&'a v1::Change>, caller: &Principal) -> V
     kind.map_or(Vec::new(), |kind| request_of(kind).needs(caller))
 }
 
-fn request_of(kind: &Kind) -> &dyn Rule {
+fn request_of(kind: &Kind) -> &dyn Resolve {
     match kind {
         Kind::CreateTopic(request) => request,
         Kind::UpdateTopic(request) => request,
@@ -107,6 +112,10 @@ impl Plans<'_> {
                     .map(|it| (it.partition, it.next_offset)),
             );
         }
+        let (named, risks) = (request_of(&kind).accepts(), now.risks());
+        let context = &context
+            .accepting(named.unwrap_or_default())
+            .as_reviewed(risks);
         let mut done = v1::ConfirmResponse::default();
         match kind {
             Kind::CreateTopic(request) => _ = core.call(request, context).await?,
@@ -145,7 +154,7 @@ impl Plans<'_> {
         Ok(done)
     }
 
-    /// Also makes the request accept what the draft shows, and no more.
+    /// Also takes the flags that accept a risk out of the request.
     async fn dry_run(
         &self,
         kind: &mut Kind,
@@ -154,25 +163,40 @@ impl Plans<'_> {
     ) -> Result<Draft, Failure> {
         let core = self.0;
         core.node.check_not_stopping()?;
-        let draft = match kind {
-            Kind::CreateTopic(request) => topics::creation(core, request, context).boxed(),
-            Kind::UpdateTopic(request) => settings::of_topic(core, request, context).boxed(),
-            Kind::DeleteTopic(request) => topics::deletion(core, request, state, context).boxed(),
-            Kind::TrimTopic(request) => topics::trim(core, request, state, context).boxed(),
-            Kind::EraseKey(request) => erasure::of_key(core, request, context).boxed(),
-            Kind::SeekGroup(request) => groups::seek(core, request, state, context).boxed(),
-            Kind::ResetQueue(request) => groups::reset(core, request, state, context).boxed(),
-            Kind::DeleteGroup(request) => groups::deletion(core, request, context).boxed(),
-            Kind::DeleteSchema(request) => schemas::deletion(core, request, context).boxed(),
-            Kind::UpdateClusterConfig(request) => {
-                settings::of_cluster(core, request, context).boxed()
+        let mut draft = match kind {
+            Kind::CreateTopic(request) => {
+                return topics::creation(core, request, context).boxed().await;
             }
-            Kind::CreateAcls(request) => access::grant(core, request, state, context).boxed(),
-            Kind::DeleteAcls(request) => return access::revocation(request, state),
-            Kind::DeleteBindings(request) => return access::unbinding(request, state),
-            Kind::DeleteUser(request) => return access::user_deletion(core, request, state),
-        };
-        draft.await
+            Kind::UpdateTopic(request) => settings::of_topic(core, request, context).boxed().await,
+            Kind::DeleteTopic(request) => {
+                topics::deletion(core, request, state, context)
+                    .boxed()
+                    .await
+            }
+            Kind::TrimTopic(request) => topics::trim(core, request, state, context).boxed().await,
+            Kind::EraseKey(request) => erasure::of_key(core, request, context).boxed().await,
+            Kind::SeekGroup(request) => groups::seek(core, request, state, context).boxed().await,
+            Kind::ResetQueue(request) => groups::reset(core, request, state, context).boxed().await,
+            Kind::DeleteGroup(request) => groups::deletion(core, request, context).boxed().await,
+            Kind::DeleteSchema(request) => schemas::deletion(core, request, context).boxed().await,
+            Kind::UpdateClusterConfig(request) => {
+                settings::of_cluster(core, request, context).boxed().await
+            }
+            Kind::CreateAcls(request) => access::grant(core, request, state, context).boxed().await,
+            Kind::DeleteAcls(request) => access::revocation(core, request, state),
+            Kind::DeleteBindings(request) => access::unbinding(core, request, state),
+            Kind::DeleteUser(request) => access::user_deletion(core, request, state),
+        }?;
+        let request = request_of(kind);
+        let context = context.accepting(request.accepts().unwrap_or_default());
+        draft.add(changes::dry_run(core, request, state, &context).await?.1);
+        draft.rests_on(draft.risks(), "the risks of the change have changed");
+        let shown = &mut draft.shown;
+        let trims = shown.trims.iter().filter_map(|one| one.effect().1);
+        shown
+            .findings
+            .extend(trims.chain(shown.seeks.iter().filter_map(|one| one.effect().1)));
+        Ok(draft)
     }
 }
 
@@ -197,6 +221,33 @@ impl Draft {
             },
             premises: Vec::new(),
         }
+    }
+
+    fn add(&mut self, verdict: Verdict) {
+        let warnings = &mut self.shown.warnings;
+        warnings.extend(
+            verdict
+                .deletes
+                .iter()
+                .map(|what| format!("this deletes {what}")),
+        );
+        // The question and the lines above say those.
+        let others = verdict
+            .findings
+            .iter()
+            .filter(|one| !Code::DeletesTopic.is_of(one) && !Code::DeletesMessages.is_of(one));
+        warnings.extend(others.map(|one| one.text.clone()));
+        self.shown.findings.extend(verdict.findings);
+    }
+
+    /// Their digests.
+    fn risks(&self) -> Vec<u64> {
+        let risks = self
+            .shown
+            .findings
+            .iter()
+            .filter(|one| one.severity() == Severity::Risk);
+        risks.map(|one| one.digest).collect()
     }
 
     /// Adds a fact, for the caller to fill in.
@@ -230,8 +281,7 @@ impl Draft {
             None if self.premises.len() == reviewed.len() => return Ok(()),
             None => "the plan has changed",
         };
-        let message = format!("since the review, {what}. Nothing was changed; review it again");
-        Err(Failure::new(Reason::Stale, message))
+        Err(stale(what))
     }
 }
 
@@ -243,14 +293,6 @@ fn kind_of(change: Option<v1::Change>) -> Result<Kind, Failure> {
 fn topic_in<'a>(state: &'a ControllerState, name: &str) -> Result<&'a Arc<TopicRecord>, Failure> {
     let topic = state.topics.get(name);
     topic.ok_or_else(|| Failure::topic_not_found(name))
-}
-
-/// A count that lacks a part. "At least 0" would say nothing.
-fn partial(count: usize, missing: Missing) -> Figure {
-    match count {
-        0 => Figure::unknown(missing),
-        count => Figure::at_least(count as u64, missing),
-    }
 }
 
 /// Fails as the first failed partition does. Takes each partition's number, reason and message.

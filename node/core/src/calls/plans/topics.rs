@@ -1,22 +1,11 @@
 //! Plans that create, delete and trim a topic.
 
-use super::{Draft, by_position, check_partitions, partial, topic_in};
-use crate::{Core, Found, ask_each, routing::lookup::check_not_internal};
-use imprint_node_base::{
-    access::{Resource, Right},
-    failure::Failure,
-    request::CallContext,
-    support::list::abridged,
-};
-use imprint_node_state::controller::{
-    ControllerState, TopicRecord, protection, redundancy, settings,
-};
-use imprint_proto::v1::{self, Figure, Missing};
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
-use tokio::time::timeout_at;
-
-/// A deletion does not wait longer for the coordinators: it may be what frees their disks.
-const READERS_WITHIN: Duration = Duration::from_secs(3);
+use super::{Draft, by_position, check_partitions, topic_in};
+use crate::{Core, ask_each, changes::readers, routing::lookup::check_not_internal};
+use imprint_node_base::{failure::Failure, request::CallContext};
+use imprint_node_state::controller::{ControllerState, protection, redundancy, settings};
+use imprint_proto::v1::{self, Figure};
+use std::collections::BTreeMap;
 
 pub(super) async fn creation(
     core: &Core,
@@ -57,7 +46,7 @@ pub(super) async fn deletion(
     let topic = topic_in(state, name)?;
     protection::check(topic, "its deletion").map_err(protection::failure)?;
     let stored = Box::pin(core.admin.stored(topic, context)).await;
-    let (count, names) = Box::pin(readers(core, topic, context)).await;
+    let (count, names) = Box::pin(readers(core, topic, state, context)).await;
     let mut draft = Draft::new(format!(
         "Delete topic {name} with its messages and offsets? This cannot be undone. Its schemas stay."
     ));
@@ -77,38 +66,6 @@ pub(super) async fn deletion(
     let groups = draft.fact("Groups that read it");
     (groups.count, groups.text) = (Some(count), names);
     Ok(draft)
-}
-
-/// How many consumer groups and queues read the topic, and the names of a few.
-async fn readers(core: &Core, topic: &Arc<TopicRecord>, context: &CallContext) -> (Figure, String) {
-    let first = Found {
-        topic: Arc::clone(topic),
-        index: 0,
-    };
-    // A topic's readers read all its partitions, and none has reached this offset.
-    let (id, wanted) = (first.group().0, [(first, u64::MAX)]);
-    let brief = context.within(READERS_WITHIN.min(context.left() / 3));
-    let asked = timeout_at(brief.deadline, core.readers.positions(&wanted, &brief)).await;
-    let Ok(Ok(mut positions)) = asked else {
-        return (Figure::unknown(Missing::Unavailable), String::new());
-    };
-    let all = positions.remove(&id).unwrap_or_default();
-    let named = all.behind.len();
-    let mut names = Vec::from_iter(all.behind.into_iter().map(|reader| reader.name));
-    names.retain(|name| core.may(context, Right::Describe, Resource::Group(name)));
-    names.sort();
-    let shown = names.len();
-    let sees_all = core.may(context, Right::Admin, Resource::Everything);
-    let count = if sees_all || shown as u64 == all.behind_count {
-        Figure::exact(all.behind_count)
-    } else if shown < named {
-        partial(shown, Missing::Hidden)
-    } else {
-        partial(shown, Missing::Cut)
-    };
-    // Only the count of the others is known.
-    names.resize(count.value.unwrap_or(0) as usize, String::new());
-    (count, abridged(names.into_iter(), shown))
 }
 
 pub(super) async fn trim(

@@ -9,6 +9,7 @@ use crate::{
     support::figure,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
+use imprint_node_base::finding;
 use imprint_node_core::{Core, calls::Unary};
 use imprint_proto::v1;
 use prost::Message;
@@ -73,6 +74,7 @@ pub(super) async fn review(
         "question": review.question,
         "facts": Value::from_iter(facts),
         "warnings": review.warnings,
+        "findings": finding::to_json(&review.findings),
         "resets": Value::from_iter(review.seeks.iter().map(reset)),
     }))
 }

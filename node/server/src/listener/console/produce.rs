@@ -11,6 +11,7 @@ use crate::{
 };
 use imprint_client::Partitioner;
 use imprint_node_core::{Core, Draft};
+use imprint_node_state::controller::settings::TopicSettings;
 use imprint_proto::v1;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -128,6 +129,12 @@ pub(super) async fn produce(
         return Err(changed("the topic was re-created"));
     }
     core.controller().sections.mirrors.check_writable(&topic)?;
+    if new.value.is_none() && !TopicSettings::of(&topic.settings).cleanup_policy.compacts() {
+        return Err(invalid(format!(
+            "topic {} is not compacted, so a tombstone deletes nothing",
+            topic.name
+        )));
+    }
     let (key, key_schema) = encoded(core, Part::Key, &new, context).await?;
     let (value, value_schema) = encoded(core, Part::Value, &new, context).await?;
     let count = topic.partitions.len() as u32;

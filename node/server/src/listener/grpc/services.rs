@@ -9,12 +9,13 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
+use imprint_node_base::finding;
 use imprint_node_core::{
     Core, Items,
     batch_size::SizeLimit,
     calls::{Unary, with_calls},
 };
-use imprint_proto::unary::{Encoded, Method, decode};
+use imprint_proto::unary::{ACCEPT_KEY, Encoded, Method, decode};
 use imprint_proto::v1;
 use prost::Message;
 use std::{
@@ -200,7 +201,18 @@ fn context_of<T>(
         ends: None,
         ..caller(request)
     };
-    caller.context(timeout)
+    let context = caller.context(timeout);
+    match request
+        .metadata()
+        .get(ACCEPT_KEY)
+        .and_then(|codes| codes.to_str().ok())
+    {
+        Some(codes) => {
+            let codes = codes.split(',').map(str::trim);
+            context.accepting(codes.filter_map(finding::Code::named))
+        }
+        None => context,
+    }
 }
 
 /// Who sent a request or opened a stream.

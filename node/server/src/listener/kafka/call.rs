@@ -101,7 +101,10 @@ impl Call {
     }
 
     pub fn context_for(&self, timeout: Duration) -> CallContext {
-        self.connection.caller.lock().context(timeout)
+        CallContext {
+            is_kafka: true,
+            ..self.connection.caller.lock().context(timeout)
+        }
     }
 
     /// The topic, if it exists.

@@ -132,7 +132,8 @@ async fn change<'a>(
         };
         checked.insert(one.0, result);
     }
-    let changes = Vec::from_iter(checked.values().flatten().cloned());
+    let changes = checked.values().flatten();
+    let changes = Vec::from_iter(changes.flat_map(|one| with_sibling(&users, one)));
     let actions = changes.iter().map(|one| {
         let verb = if one.password.is_some() {
             "Set"
@@ -162,6 +163,28 @@ async fn change<'a>(
         Err((error, message)) => (name, (error.code(), Some(message.into()))),
     });
     Ok(outcomes.collect())
+}
+
+/// A password that Imprint has hashed serves both mechanisms, so it ends for both when one gets another.
+fn with_sibling(
+    users: &Users,
+    change: &CredentialChange,
+) -> impl Iterator<Item = CredentialChange> + use<> {
+    let mut old = users
+        .by_name
+        .get(&change.user)
+        .into_iter()
+        .flat_map(|user| user.passwords());
+    let is_shared = change.password.is_some()
+        && old.any(|one| one.serves(Hash::Sha256) && one.serves(Hash::Sha512));
+    let sibling = CredentialChange {
+        user: change.user.clone(),
+        sha512: !change.sha512,
+        password: None,
+    };
+    [change.clone()]
+        .into_iter()
+        .chain(is_shared.then_some(sibling))
 }
 
 fn check(

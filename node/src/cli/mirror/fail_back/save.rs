@@ -75,6 +75,9 @@ pub struct SaveArgs {
     /// Promote the link's remaining mirrors without a confirmation
     #[arg(long, short = 'y')]
     yes: bool,
+    /// Show the link, and the mirrors that it would promote first, without changing or saving anything
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     store: StoreArgs,
 }
@@ -87,6 +90,9 @@ struct Saving<'a> {
 }
 
 pub async fn run(context: &Context, args: SaveArgs) -> Result<(), CliError> {
+    if args.dry_run {
+        return preview(context, &args).await;
+    }
     let mut saving = Saving {
         standby: context,
         args: &args,
@@ -110,6 +116,57 @@ pub async fn run(context: &Context, args: SaveArgs) -> Result<(), CliError> {
     }
     saving.check_nothing_missing()?;
     saving.finish().await
+}
+
+fn failed_over_link(
+    mut links: Vec<v1::Link>,
+    old_id: &str,
+    name: Option<&str>,
+) -> Result<v1::Link, CliError> {
+    links.retain(|link| {
+        is_same_cluster(&link.source_cluster_id, old_id)
+            && name.is_none_or(|name| name == link.name)
+    });
+    Err(CliError::Unusable(match &links[..] {
+        [link] if link.mirrors.iter().any(is_promoted) => return Ok(link.clone()),
+        [link] => format!(
+            "link {:?} has no promoted mirror, so there was no failover",
+            link.name
+        ),
+        [] => format!(
+            "this cluster has no such link from cluster {old_id}; run this against the standby, while the old cluster has its data"
+        ),
+        _ => "several links copy the old cluster; name one with --link".to_owned(),
+    }))
+}
+
+async fn preview(context: &Context, args: &SaveArgs) -> Result<(), CliError> {
+    let old = connect_old(context, args)?
+        .client
+        .backups()
+        .partial_checkpoint()
+        .await?;
+    let links = context
+        .client
+        .mirrors()
+        .list_links(Default::default())
+        .await?
+        .links;
+    let link = failed_over_link(links, &old.cluster_id, args.link.as_deref())?;
+    check_none_halted(&link.mirrors)?;
+    let others = link.mirrors.iter().filter(|one| !is_promoted(one));
+    let topics = Vec::from_iter(others.map(|one| &one.topic));
+    let value = json!({ "dry_run": true, "link": link.name, "promotes": topics });
+    output::document(context.format, &value, || {
+        let promotions = topics
+            .iter()
+            .map(|topic| format!("would promote {topic}\n"));
+        format!(
+            "{}would delete link {}, and save its lag\n",
+            String::from_iter(promotions),
+            link.name
+        )
+    })
 }
 
 /// The standby's credentials never go to the old cluster.
@@ -169,7 +226,7 @@ impl Saving<'_> {
             .await?
             .cluster_id;
         if self.directory.plan.link.is_empty() {
-            let link = self.failed_over_link(&old_id, args.link.as_deref()).await?;
+            let link = failed_over_link(self.links().await?, &old_id, args.link.as_deref())?.name;
             let plan = &mut self.directory.plan;
             (plan.link, plan.standby_id, plan.old_id) = (link, standby_id.clone(), old_id.clone());
         }
@@ -201,25 +258,6 @@ impl Saving<'_> {
         plan.unreadable.clear();
         self.note_promotions().await?;
         self.directory.store()
-    }
-
-    async fn failed_over_link(&self, old_id: &str, name: Option<&str>) -> Result<String, CliError> {
-        let mut links = self.links().await?;
-        links.retain(|link| {
-            is_same_cluster(&link.source_cluster_id, old_id)
-                && name.is_none_or(|name| name == link.name)
-        });
-        Err(CliError::Unusable(match &links[..] {
-            [link] if link.mirrors.iter().any(is_promoted) => return Ok(link.name.clone()),
-            [link] => format!(
-                "link {:?} has no promoted mirror, so there was no failover",
-                link.name
-            ),
-            [] => format!(
-                "this cluster has no such link from cluster {old_id}; run this against the standby, while the old cluster has its data"
-            ),
-            _ => "several links copy the old cluster; name one with --link".to_owned(),
-        }))
     }
 
     /// The pause also tells a cluster that was started for this from one that still serves applications.

@@ -70,7 +70,16 @@ fn user_partition(state: &ControllerState, topic: &str, index: i32) -> Result<Fo
 
 /// Begins an action that has no native call. The caller has checked its rights, and `line` is logged when it ends.
 pub(super) fn audit(call: &Call, line: String) -> Result<Action, Failure> {
-    struct Line(String);
+    audit_about(call, None, line)
+}
+
+/// The same for an action on a group.
+pub(super) fn audit_group(call: &Call, group: &str, line: String) -> Result<Action, Failure> {
+    audit_about(call, Some(format!("group {group}")), line)
+}
+
+fn audit_about(call: &Call, subject: Option<String>, line: String) -> Result<Action, Failure> {
+    struct Line(String, Option<String>);
 
     impl Rule for Line {
         fn needs(&self, _: &Principal) -> Vec<Need<'_>> {
@@ -80,7 +89,14 @@ pub(super) fn audit(call: &Call, line: String) -> Result<Action, Failure> {
         fn actions(&self) -> Vec<String> {
             vec![self.0.clone()]
         }
+
+        fn subject(&self) -> Option<String> {
+            self.1.clone()
+        }
     }
 
-    call.core.node.access.admit(&Line(line), &call.context())
+    call.core
+        .node
+        .access
+        .admit(&Line(line, subject), &call.context())
 }

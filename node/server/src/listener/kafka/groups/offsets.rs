@@ -9,12 +9,13 @@ use crate::{
     },
     controller::ControllerState,
     failure::{Failure, Reason, Subreason},
-    listener::kafka::{Call, admin::audit},
+    listener::kafka::{Call, admin::audit_group},
     request::CallContext,
     support::btree,
 };
 use imprint_node_core::coordinator::OffsetResults;
 use imprint_proto::limits::MAX_TOPIC_NAME_BYTES;
+use imprint_proto::v1;
 use kafka_protocol::{
     ResponseError,
     messages::{
@@ -109,6 +110,12 @@ pub(crate) async fn commit_offsets(
         request.group_instance_id.as_deref(),
         request.generation_id_or_member_epoch,
     );
+    let mut moves = Vec::new();
+    if request.generation_id_or_member_epoch < 0
+        && let Ok(coordinator) = &coordinator
+    {
+        moves = Box::pin(coordinator.moves_by(group, &offsets, &context)).await;
+    }
     let results = async {
         let knows_epochs = call.version >= 9;
         coordinator?
@@ -117,7 +124,7 @@ pub(crate) async fn commit_offsets(
     };
     let results = results.await;
     if request.generation_id_or_member_epoch < 0 {
-        audit_reset(call, &request, &results);
+        audit_reset(call, &request, moves, &results);
     }
     let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
     for (at, partition) in partitions.filter(|one| one.error_code == 0).enumerate() {
@@ -131,6 +138,7 @@ pub(crate) async fn commit_offsets(
 fn audit_reset(
     call: &Call,
     request: &OffsetCommitRequest,
+    mut moves: Vec<v1::SeekResult>,
     results: &Result<OffsetResults, Failure>,
 ) {
     let failures: Vec<Option<&Failure>> = match results {
@@ -158,7 +166,15 @@ fn audit_reset(
             })
         });
         let offsets = Vec::from_iter(offsets.take(MAX_AUDITED_OFFSETS));
-        format!("OffsetCommit {{ group: {group:?}, offsets: {offsets:?} }}")
+        for (one, failure) in moves.iter_mut().zip(failures.iter().cycle()) {
+            failure
+                .map_or("", Failure::reason_name)
+                .clone_into(&mut one.reason);
+        }
+        (
+            format!("OffsetCommit {{ group: {group:?}, offsets: {offsets:?} }}"),
+            moves,
+        )
     };
     let reasons = failures
         .iter()
@@ -387,13 +403,13 @@ pub(crate) async fn delete_offsets(
             group: group.to_owned(),
             topics: deleted,
         };
-        let action = audit(call, format!("{delete:?}"))?;
+        let action = audit_group(call, group, format!("{delete:?}"))?;
         let delete = ClassicCommand::DeleteOffsets(delete);
         let results = coordinator.propose_each(group, delete, &context).await;
         match &results {
             Ok(parts) => {
                 let failures = parts.iter().map(|part| part.as_ref().err());
-                action.ended_in_parts(failures.map(|one| one.map_or("", Failure::reason_name)));
+                action.ended_with(failures.map(|one| one.map_or("", Failure::reason_name)));
             }
             Err(failure) => action.ended(Some(failure)),
         }

@@ -8,7 +8,7 @@ use crate::{
     failure::{Failure, Reason},
     listener::kafka::{
         Call,
-        admin::audit,
+        admin::audit_group,
         errors::{message, outcome},
         partitions::Epochs,
         topic_ids,
@@ -17,6 +17,7 @@ use crate::{
     support::btree,
 };
 use imprint_node_core::{Found, queues::QueueDetail};
+use imprint_proto::v1;
 use kafka_protocol::messages::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, DeleteShareGroupOffsetsRequest,
     DeleteShareGroupOffsetsResponse, DescribeShareGroupOffsetsRequest,
@@ -194,11 +195,30 @@ async fn try_alter(
             .values()
             .map(|(found, offset)| (&found.topic.name, found.index, offset)),
     );
-    let action = audit(
+    let action = audit_group(
         call,
+        group,
         format!("AlterShareGroupOffsets {{ group: {group:?}, offsets: {named:?} }}"),
     )?;
     let (queues, mut set, mut unset) = (&call.core.queues, Vec::new(), Vec::new());
+    let as_node = CallContext::node(context.left());
+    let before = queues
+        .describe_queues(group, QueueDetail::State, &as_node)
+        .await;
+    let before = before.iter().flatten();
+    let before =
+        BTreeMap::from_iter(before.map(|one| ((&one.topic, one.partition), one.start_offset)));
+    let moves = Vec::from_iter(
+        named
+            .iter()
+            .map(|&(topic, partition, offset)| v1::SeekResult {
+                topic: topic.clone(),
+                partition,
+                previous_offset: before.get(&(topic, partition)).copied(),
+                next_offset: u64::try_from(*offset).unwrap_or(0),
+                ..Default::default()
+            }),
+    );
     for (found, offset) in offsets.into_values() {
         match offset == i64::from(NONE) {
             true => unset.push(found),
@@ -213,7 +233,10 @@ async fn try_alter(
         queues.unset_queue_offsets(group, &unset, &context).await
     };
     let result = result.await;
-    action.ended(result.as_ref().err());
+    match &result {
+        Ok(_) => action.ended_in_parts(&moves, false),
+        Err(failure) => action.ended(Some(failure)),
+    }
     result.map(|_| topics)
 }
 
@@ -252,8 +275,9 @@ async fn try_delete(
         let deleted = async {
             let topic = readable(call, name)?;
             let names = std::slice::from_ref(&topic.name);
-            let action = audit(
+            let action = audit_group(
                 call,
+                group,
                 format!(
                     "DeleteShareGroupOffsets {{ group: {group:?}, topic: {:?} }}",
                     topic.name

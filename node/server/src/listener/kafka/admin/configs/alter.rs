@@ -9,7 +9,7 @@ use crate::{
         deleting::can_delete,
         mutation::Mutation,
         protection,
-        settings::{Change, PARTITIONER, PROTECTED, Settings, with_units},
+        settings::{Change, PROTECTED, Settings, with_units},
     },
     failure::Failure,
     listener::kafka::{
@@ -211,9 +211,8 @@ impl<'a> Alter<'a> {
     /// Some defaults of all brokers are settings of the cluster.
     async fn alter_defaults(&self, asked: Asked<'_>) -> Result<(), Failure> {
         self.call.require(Right::AlterConfigs, Resource::Cluster)?;
-        // Kafka's tools cannot confirm.
+        let mut context = self.context.clone();
         let mut request = v1::UpdateClusterConfigRequest {
-            accept_risks: true,
             dry_run: self.validate_only,
             ..Default::default()
         };
@@ -233,7 +232,7 @@ impl<'a> Alter<'a> {
                 let set = cluster::changed(core, false).map(|config| config.name.to_owned());
                 request.unset = set.filter(|name| !request.set.contains_key(name)).collect();
                 // Nobody has asked for what a reset by omission deletes.
-                request.accept_risks = request.unset.is_empty();
+                context.is_kafka = request.unset.is_empty();
                 Asked::Replace(&replaced)
             }
             Asked::Increment(configs) => {
@@ -265,7 +264,7 @@ impl<'a> Alter<'a> {
         };
         if !request.set.is_empty() || !request.unset.is_empty() {
             self.alter(super::BROKER, "", others, true).await?;
-            core.call(request, &self.context).await?;
+            core.call(request, &context).await?;
         }
         self.alter(super::BROKER, "", others, self.validate_only)
             .await
@@ -377,14 +376,12 @@ impl<'a> Alter<'a> {
         {
             change = clear;
         }
-        // Kafka's tools can give neither a unit nor a confirmation.
-        let move_keys = !change.set.contains_key(PARTITIONER.name);
+        // Kafka's tools cannot give a unit.
         let update = v1::UpdateTopicRequest {
             name: name.to_owned(),
             set: with_units(&change.set),
             unset: change.unset,
-            accept_deletion: true,
-            move_keys,
+            ..Default::default()
         };
         match self.validate_only {
             true => core

@@ -1,0 +1,162 @@
+//! Looks for someone whom a change, or a copy, gives access that they lack.
+
+use super::{Access, Need};
+use crate::guards::Guard;
+use imprint_node_base::{
+    access::{
+        ANONYMOUS, Resource, Right,
+        bindings::{Binding, Requester, Verdict, WILDCARD},
+        policy::Policy,
+        users::{Users, is_sso},
+    },
+    finding::{Code, Finding, resting_on},
+    request::CallContext,
+    support::btree,
+};
+use std::net::IpAddr;
+
+/// Of one search. Beyond that, someone may gain.
+const MAX_PROBES: usize = 20_000;
+
+/// An operation on what is there before, and on what stands for it afterwards.
+pub(crate) struct Probe<'a> {
+    pub right: Right,
+    pub before: Resource<'a>,
+    pub after: Resource<'a>,
+}
+
+/// An address that the binding applies to. `None` stands for those that no binding names.
+fn host_of(binding: &Binding) -> Option<IpAddr> {
+    let address = binding.host.split('/').next()?;
+    address.parse().ok()
+}
+
+impl Access {
+    /// Who is allowed a probe afterwards, and had at most `lacked` before. Names a user only to a caller who may list them.
+    /// With a `denial`, only those whom it names count.
+    pub(crate) fn first_gainer<'p, 'a>(
+        &self,
+        [before, after]: [&Users; 2],
+        (probes, lacked): (&'p [Probe<'a>], &[Verdict]),
+        denial: Option<&Binding>,
+        context: &CallContext,
+    ) -> Option<(String, &'p Probe<'a>)> {
+        let (open, first) = (!self.is_required(), probes.first()?);
+        let bound = &after.bindings.sorted;
+        let of_provider = bound
+            .iter()
+            .filter_map(Binding::user)
+            .filter(|name| is_sso(name));
+        let stored = after
+            .by_name
+            .keys()
+            .chain(&after.bindings.subjects)
+            .map(String::as_str);
+        let stranger = (open || self.oidc.is_some()).then_some(ANONYMOUS);
+        let names = match denial
+            .and_then(Binding::user)
+            .filter(|name| *name != WILDCARD)
+        {
+            Some(name) => btree::set(
+                stored
+                    .chain(stranger)
+                    .chain([name].into_iter().filter(|name| is_sso(name)))
+                    .filter(|it| *it == name),
+            ),
+            None => btree::set(stored.chain(of_provider).chain(stranger)),
+        };
+        let hosts = match denial.and_then(host_of) {
+            Some(host) => btree::set([Some(host)]),
+            None => btree::set(
+                before
+                    .bindings
+                    .sorted
+                    .iter()
+                    .chain(bound)
+                    .map(host_of)
+                    .chain([None]),
+            ),
+        };
+        let mut left = MAX_PROBES;
+        for user in names.into_iter().filter(|name| !self.is_superuser(name)) {
+            for (&host, probe) in hosts
+                .iter()
+                .flat_map(|host| probes.iter().map(move |probe| (host, probe)))
+            {
+                let Some(fewer) = left.checked_sub(1) else {
+                    return Some(("someone, perhaps,".to_owned(), first));
+                };
+                left = fewer;
+                let verdict = |users: &Users, resource| {
+                    let who = Requester {
+                        user,
+                        subject: None,
+                        host,
+                        is_outsider: self.is_outsider(user, users),
+                    };
+                    Policy { users, who, open }.verdict(probe.right, resource)
+                };
+                if verdict(after, probe.after) == Verdict::Allowed
+                    && lacked.contains(&verdict(before, probe.before))
+                {
+                    let who = match user {
+                        ANONYMOUS => "anyone".to_owned(),
+                        _ if self.may(context, Right::Describe, Resource::Users) => {
+                            format!("user {user:?}")
+                        }
+                        _ => "a user".to_owned(),
+                    };
+                    return Some((who, probe));
+                }
+            }
+        }
+        None
+    }
+
+    /// Whether `users` give this to a user who has logged in, from any address.
+    pub(crate) fn is_granted(
+        &self,
+        user: &str,
+        users: &Users,
+        (right, resource): Need<'_>,
+    ) -> bool {
+        let who = Requester {
+            user,
+            subject: None,
+            host: None,
+            is_outsider: self.is_outsider(user, users),
+        };
+        self.is_superuser(user)
+            || Policy {
+                users,
+                who,
+                open: false,
+            }
+            .verdict(right, resource)
+                == Verdict::Allowed
+    }
+
+    /// A risk if someone can read `copy` whose verdict on `original` is one of `lacked`.
+    pub(crate) fn opened_copy(
+        &self,
+        users: &Users,
+        (original, copy): (&str, &str),
+        lacked: &[Verdict],
+        context: &CallContext,
+    ) -> Option<Finding> {
+        Guard::CopyIsJudged.is_in().then_some(())?;
+        let probes = [Probe {
+            right: Right::Read,
+            before: Resource::Topic(original),
+            after: Resource::Topic(copy),
+        }];
+        let (who, _) = self.first_gainer([users, users], (&probes, lacked), None, context)?;
+        let text = format!(
+            "{who} may not read topic {original:?}, and could read its messages in topic {copy:?}"
+        );
+        Some(resting_on(
+            Code::OpensCopy.about_topic(copy, text),
+            original,
+        ))
+    }
+}

@@ -139,7 +139,7 @@ test("a topic is created and messages are produced only after a confirmation, an
 });
 
 test("a tombstone goes to the partition that the topic's producers chose for its key", async (page) => {
-  await cluster.run("topic create java -p 6");
+    await cluster.run("topic create java -p 6 --set cleanup_policy=compact");
   await cluster.run("produce java -K : --partitioner murmur2", Array.from({ length: 30 }, (_, key) => `key${key}:v`).join("\n"));
   await open(page, "topics/java");
   await press(page, "Produce message");
@@ -153,6 +153,18 @@ test("a tombstone goes to the partition that the topic's producers chose for its
   const all = (await cluster.run("consume java -e -o json")).split("\n").map((line) => JSON.parse(line));
   const [value, tombstone] = all.filter((one) => one.key === "key1");
   assert.equal(tombstone.partition, value.partition);
+});
+
+test("a tombstone is refused where it would delete nothing", async (page) => {
+  await cluster.run("topic create plain");
+  await open(page, "topics/plain");
+  await press(page, "Produce message");
+  await fill(page, { key: "k" });
+  await page.getByLabel("Tombstone").check();
+  await press(page, "Review");
+  await press(page, "Confirm");
+  await see(page.getByRole("alert"), /not compacted, so a tombstone deletes nothing/);
+  assert.equal(await cluster.run("consume plain -e"), "");
 });
 
 test("a reset shows the new offsets first, and is refused while a member reads", async (page) => {

@@ -203,3 +203,12 @@ test("a right is granted and revoked, and a denial removed", async (page) => {
   await isAudited(/DeleteBinding DENY "User:reader" from "10.2.0.0\/16": WRITE on TOPIC prefix "payroll."/);
   assert.equal(await cluster.run("acl bindings -o json"), "[]");
 });
+
+test("revoking a right that a prefix still gives says so", async (page) => {
+  await cluster.run("acl grant reader write --topic overlap*");
+  await cluster.run("acl grant reader write --topic overlapping");
+  await open(page, "access");
+  await card(page, "Rights").locator("tr", { hasText: "overlapping" }).getByText("Revoke").click();
+  await see(page, /another right still gives/i);
+  assert.doesNotMatch(await page.locator("dialog").innerText(), /fail at once/);
+});

@@ -155,6 +155,14 @@ impl Groups {
     /// `GROUP_NOT_FOUND`, `GROUP_HAS_MEMBERS`, or one of the [common errors](ClientError#common-errors). With
     /// [`Outcome::Unknown`] the group may have been deleted.
     pub async fn delete(&self, group: &str) -> Result<(), ClientError> {
+        self.delete_with_findings(group).await.map(drop)
+    }
+
+    /// The same as [`delete`](Self::delete), and returns what the deletion has dropped or left.
+    ///
+    /// # Errors
+    /// Those of [`delete`](Self::delete).
+    pub async fn delete_with_findings(&self, group: &str) -> Result<Vec<v1::Finding>, ClientError> {
         let request = v1::DeleteGroupRequest {
             group: group.to_owned(),
         };
@@ -165,9 +173,9 @@ impl Groups {
                 if error.reason() == Some(GROUP_NOT_FOUND)
                     && error.outcome() == Outcome::Unknown =>
             {
-                Ok(())
+                Ok(Vec::new())
             }
-            deleted => deleted.map(drop),
+            deleted => deleted.map(|deleted| deleted.findings),
         }
     }
 

@@ -282,7 +282,7 @@ impl GroupService for Service {
     ) -> Result<Response<v1::DeleteGroupResponse>, Status> {
         self.obstacle().await?;
         known(request.into_inner().group)?;
-        Ok(Response::new(v1::DeleteGroupResponse {}))
+        Ok(Response::new(v1::DeleteGroupResponse::default()))
     }
 }
 

@@ -137,7 +137,8 @@ async fn each_credential_works_until_revoked_and_no_secret_is_logged_or_stored()
 
     // Node 3 misses the revocation, and must not serve from its old state when it returns.
     cluster.stop(3);
-    admin(&cluster, &format!("user token revoke {id}"));
+    let revoke = format!("user token revoke {id}");
+    run(&cluster, ADMIN, &revoke, 4, "node 3 has not confirmed");
     cluster.start_node(3);
     let at_3 = format!("user whoami --server {}", cluster.node(3).client);
     run(&cluster, by_token, &at_3, 1, "UNAUTHENTICATED");
@@ -148,6 +149,26 @@ async fn each_credential_works_until_revoked_and_no_secret_is_logged_or_stored()
     run(&cluster, ADMIN, again, 1, "--reuse-name");
     run(&cluster, by_certificate, "topic list", 1, "not a user");
     admin(&cluster, &format!("{again} --reuse-name"));
+    run(&cluster, by_certificate, "user whoami", 0, "app");
+
+    // A file can bring the name back too. A node that is away may still let the deleted user in.
+    cluster.stop(3);
+    run(
+        &cluster,
+        ADMIN,
+        "user delete app --yes",
+        4,
+        "node 3 has not confirmed",
+    );
+    std::fs::write(cluster.dir().join("users.yaml"), "users: [{name: app}]").unwrap();
+    run(
+        &cluster,
+        ADMIN,
+        "apply users.yaml --yes",
+        2,
+        "--ignore reuses-name",
+    );
+    admin(&cluster, "apply users.yaml --ignore reuses-name");
     run(&cluster, by_certificate, "user whoami", 0, "app");
 
     cluster.kill_all();

@@ -126,6 +126,10 @@ impl CallContext {
                 .is_some_and(|it| it.accepted.contains(&code))
     }
 
+    pub fn accepts_risk(&self, risk: &Finding) -> bool {
+        Code::named(&risk.code).is_some_and(|code| self.accepts(code))
+    }
+
     /// Reads or changes what has come of the call. The default if it is not judged.
     pub fn outcome<T: Default>(&self, look: impl FnOnce(&mut Outcome) -> T) -> T {
         let outcome = self.change.as_ref().and_then(|it| it.outcome.as_ref());
@@ -140,8 +144,7 @@ impl CallContext {
     pub fn settle(&self, verdict: Verdict) -> Result<(), Failure> {
         let reviewed = self.change.as_ref().and_then(|it| it.reviewed.as_ref());
         let open = Vec::from_iter(verdict.risks().filter(|risk| {
-            !reviewed.is_some_and(|shown| shown.contains(&risk.digest))
-                && !Code::named(&risk.code).is_some_and(|code| self.accepts(code))
+            !reviewed.is_some_and(|shown| shown.contains(&risk.digest)) && !self.accepts_risk(risk)
         }));
         let what = Vec::from_iter(open.iter().map(|risk| risk.text.as_str())).join(", and ");
         let result = match (open.first(), reviewed) {

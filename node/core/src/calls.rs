@@ -327,7 +327,7 @@ macro_rules! with_calls {
                 rotate_password(RotatePasswordRequest) -> RotatePasswordResponse
                     { users.rotate_password, needs to_rotate_password(&r.name, caller),
                       audit [format!("RotatePassword {{ name: {:?}, keep_old_ms: {} }}", r.name, r.keep_old_ms)],
-                      about about("user", [&r.name]) }
+                      about about("user", [&r.name]), accepts NOTHING }
                 delete_user(DeleteUserRequest) -> DeleteUserResponse { users.delete_user, needs OPERATOR, audit whole(r),
                       about about("user", [&r.name]), accepts NOTHING }
                 list_users(ListUsersRequest) -> ListUsersResponse { users.list_users, needs OPERATOR }

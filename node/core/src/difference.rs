@@ -113,6 +113,21 @@ impl<'a> Difference<'a> {
         all
     }
 
+    /// Whether all that the checks have read of `before` is the same in `now`.
+    pub fn holds_in(&self, now: &ControllerState) -> bool {
+        let (old, new) = (&self.before.sections, &now.sections);
+        let is_same = |(old, _): &(&Arc<TopicRecord>, _)| {
+            now.topics.get(&old.name).is_some_and(|new| {
+                (old.topic_id, &old.settings, old.partitions.len())
+                    == (new.topic_id, &new.settings, new.partitions.len())
+            })
+        };
+        self.topics.iter().all(is_same)
+            && Arc::ptr_eq(&old.users, &new.users)
+            && Arc::ptr_eq(&old.configs, &new.configs)
+            && Arc::ptr_eq(&old.cluster_settings, &new.cluster_settings)
+    }
+
     /// A digest of what the change replaces.
     pub fn premise(&self) -> u64 {
         let edits = self.edits().into_iter();

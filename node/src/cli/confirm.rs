@@ -46,12 +46,6 @@ impl Ignored {
         context.accepting(&Vec::from_iter(self.ignore.iter().map(|code| code.name())))
     }
 
-    pub fn moves_keys(&self) -> bool {
-        self.ignore
-            .iter()
-            .any(|code| matches!(code, Code::MovesKeys | Code::SplitsKeys))
-    }
-
     /// The flag that these risks still need, if any.
     pub fn lacking<'a>(&self, risks: impl IntoIterator<Item = &'a Finding>) -> Option<String> {
         let open = risks

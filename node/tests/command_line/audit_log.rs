@@ -117,6 +117,7 @@ fn a_line_has_what_changed_and_what_was_accepted_or_refused() {
         &format!("produce t --file {}", input.path().display()),
         "group seek g t --to 1 -y",
         "group seek g t --to 3 -y",
+        "group reset q t --to start -y",
         "group configure q --dead-letter dead",
         "topic delete dead -y",
         "topic alter t --set retention_ms=2d",

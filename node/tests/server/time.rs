@@ -463,6 +463,37 @@ async fn a_start_with_a_clock_a_year_ahead_deletes_nothing_until_an_operator_acc
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_doubted_time_needs_no_operator_while_nothing_expires() {
+    let mut nodes = Nodes::start(&[0]).await;
+    nodes.keep_for_a_week().await;
+    assert_eq!(
+        nodes
+            .imprint(&format!("topic alter {TOPIC} --unset retention_ms"))
+            .0,
+        0
+    );
+    nodes.stop([0]).await;
+    nodes.configs[0].forget_groups_after = None;
+    nodes.clocks[0].0.store(3, Ordering::Relaxed);
+    nodes.run([0]).await;
+    nodes.wait_doubted(3).await;
+    let (_, health) = nodes.imprint("cluster health");
+    assert!(!health.contains("doubts"), "{health}");
+    assert_eq!(
+        nodes
+            .imprint(&format!("topic alter {TOPIC} --set retention_ms=7d"))
+            .0,
+        0
+    );
+    eventually!(
+        "health names it",
+        nodes.imprint("cluster health").1,
+        |health| health.contains("[time-doubted]")
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_accepted_time_reaches_every_node_also_one_that_was_down() {
     let mut nodes = Nodes::start(&[0, 0, 0]).await;
     nodes.keep_for_a_week().await;

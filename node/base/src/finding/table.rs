@@ -303,7 +303,9 @@ codes! {
         "A denial goes, so that someone can read or change what exists.";
     RepeatsMessages = "repeats-messages", kafka_goes_on("`group seek`, `group reset`"),
         "A consumer group or a queue gets finished messages again.";
-    ReusesName = "reuses-name", kafka_goes_on("`user create --reuse-name`"),
+        ResetsSettings = "resets-settings", kafka_goes_on("`--prune --yes`"),
+        "Pruning resets settings or limits that a file does not list.";
+    ReusesName =  "reuses-name", kafka_goes_on("`user create --reuse-name`"),
         "A new user has the name of a deleted one, whose client certificates then work again.",
         "revoke them and pass --reuse-name to `imprint user create` (reuse_name in gRPC)";
     SkipsMessages = "skips-messages", kafka_goes_on("`group seek`, `group reset`"),

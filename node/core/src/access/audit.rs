@@ -413,6 +413,7 @@ impl Action {
         }
     }
 
+    /// For a request whose parts fail by themselves.
     pub fn ended_in_parts(mut self, parts: &[impl Part], dry_run: bool) {
         if let Some(pending) = self.pending.as_mut().filter(|_| !dry_run) {
             note_parts(&mut pending.change, parts);

@@ -65,18 +65,8 @@ impl Access {
             ),
             None => btree::set(stored.chain(of_provider).chain(stranger)),
         };
-        let hosts = match denial.and_then(host_of) {
-            Some(host) => btree::set([Some(host)]),
-            None => btree::set(
-                before
-                    .bindings
-                    .sorted
-                    .iter()
-                    .chain(bound)
-                    .map(host_of)
-                    .chain([None]),
-            ),
-        };
+        let hosts = before.bindings.sorted.iter().chain(bound).map(host_of);
+        let hosts = btree::set(hosts.chain([None]));
         let mut left = MAX_PROBES;
         for user in names.into_iter().filter(|name| !self.is_superuser(name)) {
             for (&host, probe) in hosts

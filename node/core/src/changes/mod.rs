@@ -24,7 +24,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use imprint_node_base::{
     access::{Resource, Right},
-    change::Verdict,
+    change::{Verdict, stale},
     failure::Failure,
     finding::Code,
     request::CallContext,
@@ -95,7 +95,17 @@ impl Judge for Core {
         } else {
             self.router.current_state(context).await?;
         }
-        let before = self.node.controller();
-        Ok(judge(self, (&before, &before.after(command)), context).await)
+        // The checks can take seconds, in which another change may come first.
+        loop {
+            let before = self.node.controller();
+            let after = before.after(command);
+            let verdict = judge(self, (&before, &after), context).await;
+            if Difference::new(&before, &after).holds_in(&self.node.controller()) {
+                return Ok(verdict);
+            }
+            if context.left().is_zero() {
+                return Err(stale("what this rests on has kept changing"));
+            }
+        }
     }
 }

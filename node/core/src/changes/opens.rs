@@ -48,15 +48,30 @@ pub(super) async fn check(case: &Case<'_>) -> Vec<Finding> {
 
 fn of_denial(case: &Case<'_>, denial: &Binding, users: [&Users; 2]) -> Option<Finding> {
     let (wire, name) = (denial.to_wire(), denial.name.as_str());
-    // The controller knows no groups or transactional ids, so the denial's own name stands for them.
+    // The controller knows no groups or transactional ids, so the names in the denial and in the rights that it covers stand for them.
+    let rights = users[1]
+        .by_name
+        .values()
+        .flat_map(|user| &user.acls)
+        .map(|acl| acl.name.as_str());
+    let given = rights.chain(users[1].bindings.sorted.iter().map(|one| one.name.as_str()));
+    let names = || {
+        btree::set(
+            given
+                .clone()
+                .filter(|it| pattern_covers(name, denial.prefix, it))
+                .chain([name]),
+        )
+        .into_iter()
+    };
     let resources = match wire.resource() {
         BindingResource::Topic => {
             let topics = case.difference.after.topics.keys();
             let covered = topics.filter(|topic| pattern_covers(name, denial.prefix, topic));
             Vec::from_iter(covered.map(|topic| Resource::Topic(topic)))
         }
-        BindingResource::Group => vec![Resource::Group(name)],
-        BindingResource::TransactionalId => vec![Resource::TransactionalId(name)],
+        BindingResource::Group => names().map(Resource::Group).collect(),
+        BindingResource::TransactionalId => names().map(Resource::TransactionalId).collect(),
         BindingResource::Cluster => vec![Resource::Cluster],
         _ => Vec::new(),
     };

@@ -14,7 +14,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::timeout_at;
 
 /// A deletion does not wait longer for the coordinators: it may be what frees their disks.
-const READERS_WITHIN: Duration = Duration::from_secs(3);
+pub(super) const ASKED_WITHIN: Duration = Duration::from_secs(3);
 
 pub(super) async fn check(case: &Case<'_>) -> Vec<Finding> {
     let mut all = Vec::new();
@@ -50,7 +50,7 @@ pub(crate) async fn readers(
     };
     // A topic's readers read all its partitions, and none has reached this offset.
     let (id, wanted) = (first.group().0, [(first, u64::MAX)]);
-    let brief = context.within(READERS_WITHIN.min(context.left() / 3));
+    let brief = context.within(ASKED_WITHIN.min(context.left() / 3));
     let asked = core.readers.positions(&wanted, Some(state), &brief);
     let Ok(Ok(mut positions)) = timeout_at(brief.deadline, asked).await else {
         return (Figure::unknown(Missing::Unavailable), String::new());

@@ -1,6 +1,7 @@
 //! Does something that stays lose its limit, its protection or its dead-letter topic?
 
 use super::Case;
+use super::skips::ASKED_WITHIN;
 use crate::{difference::dead_letter_topic, queues::QueueDetail};
 use imprint_node_base::{
     access::{Resource, Right},
@@ -28,16 +29,19 @@ pub(super) async fn check(case: &Case<'_>) -> Vec<Finding> {
         }
     }
     for topic in difference.deleted_topics() {
-        let mut queues = after.sections.configs.groups.keys();
-        if let Some(queue) =
-            queues.find(|queue| dead_letter_topic(after, queue) == Some(&topic.name))
-        {
+        let queues = after.sections.configs.groups.keys();
+        for queue in queues.filter(|queue| dead_letter_topic(after, queue) == Some(&topic.name)) {
+            // A deleted queue leaves its settings, which need not hold up someone who deletes the topic by its name.
+            if case.context.accepts(Code::DeletesTopic) && !may_have_begun(case, queue).await {
+                continue;
+            }
             let queue = match case.may(Right::Describe, Resource::Group(queue)) {
                 true => format!("queue {queue:?}"),
                 false => "a queue".to_owned(),
             };
             let text = format!("topic {} takes the dead letters of {queue}", topic.name);
             all.push(Code::LosesDeadLetters.about_topic(&topic.name, text));
+            break;
         }
     }
     for queue in difference.groups() {
@@ -55,7 +59,7 @@ pub(super) async fn check(case: &Case<'_>) -> Vec<Finding> {
 }
 
 async fn may_have_begun(case: &Case<'_>, queue: &str) -> bool {
-    let as_node = CallContext::node(case.context.left() / 2);
+    let as_node = CallContext::node(ASKED_WITHIN.min(case.context.left() / 3));
     let begun = case
         .core
         .queues

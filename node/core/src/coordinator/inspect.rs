@@ -296,7 +296,7 @@ impl Coordinator {
             false => Command::Delete(delete).encode(),
         };
         (coordinator.propose_encoded(command, context.deadline)).await?;
-        Ok(v1::DeleteGroupResponse {})
+        Ok(v1::DeleteGroupResponse::default())
     }
 
     /// A group's committed offsets, in the topics that the caller may describe.

@@ -365,12 +365,13 @@ impl Queues {
             Err(failure) => return Err(failure),
         }
         match self.groups.delete_group(request, context).await {
+            Ok(_) => {}
             // A client can fetch without ever joining.
-            Err(failure) if is_missing(&failure) => match delete_queues().await? {
-                true => Ok(v1::DeleteGroupResponse {}),
-                false => Err(failure),
-            },
-            deleted => deleted,
+            Err(failure) if is_missing(&failure) && delete_queues().await? => {}
+            Err(failure) => return Err(failure),
         }
+        let mut findings = context.verdict().findings;
+        findings.dedup();
+        Ok(v1::DeleteGroupResponse { findings })
     }
 }

@@ -58,6 +58,7 @@ struct Entry {
 type Failures = Vec<(String, CliError)>;
 
 pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CliError> {
+    let context = &args.ignored.apply_to(context);
     let (path, file) = (&args.file, format::read::<File>(&args.file)?);
     let pruned = file.sections().into_iter().filter(|_| args.prune);
     let request = v1::CompareClusterRequest {
@@ -67,7 +68,7 @@ pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CliError> {
         ),
         prune: pruned.map(i32::from).collect(),
         keep_topics: false,
-        move_keys: args.move_keys || args.ignored.moves_keys(),
+        move_keys: args.move_keys,
     };
     let differences = super::compare(context, path, request).await?;
     let mut entries = Vec::from_iter(differences.into_iter().map(|difference| Entry {
@@ -90,7 +91,7 @@ pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CliError> {
     }
     if !args.dry_run && !is_blocked {
         ask(context, &entries, &shown, &args)?;
-        failures = take_steps(&args.ignored.apply_to(context), &mut entries).await;
+        failures = take_steps(context, &mut entries).await;
     }
     report(context, &entries, args.dry_run)?;
     // A mistake decides the exit status before something that is only spared.

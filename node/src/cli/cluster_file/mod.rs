@@ -12,6 +12,7 @@ use clap::Args;
 use format::{File, mistake_in};
 use imprint_client::v1::{self, FileDifference, FileEffect, FileSection};
 use imprint_client::{ClientError, Code};
+use imprint_node_base::finding::Code::ResetsSettings;
 use imprint_node_base::support::escape;
 use imprint_node_core::calls::cluster_file::check_file;
 use prost::Message;
@@ -127,13 +128,22 @@ pub(super) fn lacking_flags(
     yes: bool,
     ignored: &Ignored,
 ) -> Option<String> {
-    let prunes = |one: &&FileDifference| {
-        one.effect() == FileEffect::Remove || one.risks.len() > one.findings.len()
-    };
-    let for_pruning = (!yes && differences.iter().any(prunes)).then(|| "--yes".to_owned());
-    let for_risks = ignored.lacking(differences.iter().flat_map(|one| &one.findings));
+    // A node that gives a risk no code leaves it to a person.
+    if differences
+        .iter()
+        .any(|one| one.risks.len() > one.findings.len())
+    {
+        return Some("an answer on a terminal, or an upgrade of the nodes,".to_owned());
+    }
+    let risks = differences.iter().flat_map(|one| &one.findings);
+    let (resets, risks): (Vec<_>, Vec<_>) = risks.partition(|one| ResetsSettings.is_of(one));
+    let prunes = ignored.lacking(resets).is_some()
+        || differences
+            .iter()
+            .any(|one| one.effect() == FileEffect::Remove);
+    let for_pruning = (prunes && !yes).then(|| "--yes".to_owned());
     Some(output::joined(
-        for_pruning.into_iter().chain(for_risks),
+        for_pruning.into_iter().chain(ignored.lacking(risks)),
         " ",
     ))
     .filter(|flags| !flags.is_empty())

@@ -11,7 +11,7 @@ use super::output::{self, table};
 use super::plan;
 use clap::Subcommand;
 use imprint_client::v1::{self, change::Kind};
-use imprint_node_base::support::suggest::suggest;
+
 use serde_json::{Value, json};
 
 /// What to do with consumer groups and work queues.
@@ -102,23 +102,11 @@ async fn delete(
     let mut outcomes = Vec::new();
     if yes {
         for group in groups {
-            outcomes.push(context.client.groups().delete(group).await);
-        }
-        // Nobody has read a review. The deletions stand even if this fails.
-        for one in context.client.groups().list().await.unwrap_or_default() {
-            if groups
-                .iter()
-                .zip(&outcomes)
-                .any(|(group, outcome)| *group == one.group && outcome.is_ok() && one.queue)
-            {
-                let clear = suggest("group configure")
-                    .arg(&one.group)
-                    .switch("--replace");
-                output::say(&format!(
-                    "warning: queue {:?} stays listed, since it has a dead-letter topic; `{clear}` clears its settings",
-                    one.group
-                ));
+            let deleted = context.client.groups().delete_with_findings(group).await;
+            for one in deleted.iter().flatten() {
+                output::say(&format!("warning: {}", one.text));
             }
+            outcomes.push(deleted.map(drop));
         }
     } else {
         let names = groups.join(", ");

@@ -4,6 +4,7 @@ use crate::cli::{acl, bindings, context::Context, exit::CliError, output};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::Subcommand;
 use imprint_client::v1;
+use imprint_node_base::failure::Subreason;
 use imprint_node_base::{
     access::{
         bindings::{WILDCARD, operation_name, resource_name},
@@ -187,9 +188,15 @@ async fn import(context: &Context, file: &Path) -> Result<(), CliError> {
     }
     let users = content.users.into_iter().map(User::into_wire);
     let users: Vec<_> = users.collect::<Result<_, _>>().map_err(invalid)?;
-    let create = async |bindings: &[v1::Binding]| {
+    let mut unconfirmed = Ok(());
+    let mut create = async |bindings: &[v1::Binding]| {
         for some in bindings.chunks(MAX_ACLS_PER_USER) {
-            context.client.access().create_bindings(some.into()).await?;
+            match context.client.access().create_bindings(some.into()).await {
+                Err(error) if error.reason() == Some(Subreason::NodeUnconfirmed.name()) => {
+                    unconfirmed = Err(error)
+                }
+                created => created?,
+            }
         }
         Ok::<_, CliError>(bindings.len())
     };
@@ -226,5 +233,6 @@ async fn import(context: &Context, file: &Path) -> Result<(), CliError> {
                 added.len()
             )]))
         },
-    )
+    )?;
+    Ok(unconfirmed?)
 }

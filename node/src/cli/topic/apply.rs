@@ -78,6 +78,7 @@ struct Done {
 }
 
 pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CliError> {
+    let context = &args.ignored.apply_to(context);
     let written: Vec<format::Topic> = format::read(&args.file)?;
     let topics = Vec::from_iter(written.iter().map(format::Topic::to_wire));
     let names = Vec::from_iter(topics.iter().map(|topic| topic.name.clone()));
@@ -88,7 +89,7 @@ pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CliError> {
         }),
         prune: Vec::from_iter(args.prune.then_some(FileSection::Topics as i32)),
         keep_topics: true,
-        move_keys: args.move_keys || args.ignored.moves_keys(),
+        move_keys: args.move_keys,
     };
     let mut by_name = BTreeMap::<String, Vec<FileDifference>>::new();
     for one in cluster_file::compare(context, &args.file, request).await? {
@@ -156,7 +157,7 @@ async fn apply(
         }
         done.warnings.extend(match args.dry_run {
             true => difference.warnings.clone(),
-            false => cluster_file::take_step(&args.ignored.apply_to(context), step).await?,
+            false => cluster_file::take_step(context, step).await?,
         });
         done.changes.push(change);
     }

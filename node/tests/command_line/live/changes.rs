@@ -186,18 +186,25 @@ fn a_deletion_names_kept_jobs_and_dead_letters() {
     assert_eq!(found["figures"]["messages"]["value"], 2);
     assert_reports(&live.run("group delete q -y", ""), 1, "keeps 2 message(s)");
 
-    live.ok("group configure q --dead-letter dead");
+    live.all_ok(&[
+        "topic create other",
+        "group configure q --dead-letter other",
+    ]);
+    assert_reports(
+        &live.run("topic delete other -y", ""),
+        1,
+        "takes the dead letters of queue",
+    );
+    live.all_ok(&[
+        "topic delete other -y --ignore loses-dead-letters",
+        "group configure q --dead-letter dead",
+    ]);
     assert_reports(
         &live.run("group delete q -y --ignore drops-jobs", ""),
         0,
         "stays listed",
     );
-    assert_reports(
-        &live.run("topic delete dead -y", ""),
-        1,
-        "takes the dead letters of queue",
-    );
-    live.ok("topic delete dead -y --ignore loses-dead-letters");
+    live.ok("topic delete jobs dead -y");
 }
 
 #[test]
@@ -266,5 +273,44 @@ fn a_whole_restore_names_what_no_backup_has() {
     assert!(
         said.contains("left out") && said.contains("tenants"),
         "{said}"
+    );
+}
+
+#[test]
+fn a_denial_that_hides_a_narrower_right_is_not_pruned_unasked() {
+    let (live, _password) = with_payroll();
+    for (allowed, denied) in [
+        ("--group pay-1", "--group pay-*"),
+        ("--group eu --host 10.1.2.3", "--group eu --host 10.0.0.0/8"),
+    ] {
+        live.ok(&format!("acl allow ann read {allowed}"));
+        let file = live.ok("export --only bindings");
+        live.ok(&format!("acl deny ann read {denied}"));
+        assert_reports(
+            &live.run("apply - --prune --yes", &file),
+            2,
+            "--ignore opens-data",
+        );
+    }
+}
+
+#[test]
+fn a_code_accepts_no_other_and_a_wider_tenant_loses_no_limit() {
+    let live = Live::start(1);
+    live.all_ok(&[
+        "topic create a.b.t --set cleanup_policy=compact --set protected=true",
+        "tenant set a.b. --max-partitions 9",
+    ]);
+    live.pipe("produce a.b.t -K :", "k:1\n");
+    let grown = "topics: [{name: a.b.t, partitions: 2}]";
+    assert_reports(
+        &live.run("apply - --ignore splits-keys", grown),
+        1,
+        "--move-keys",
+    );
+    live.pipe("apply - --ignore moves-keys", grown);
+    live.pipe(
+        "apply - --prune --yes",
+        "tenants: [{prefix: a., max_partitions: 9}]",
     );
 }

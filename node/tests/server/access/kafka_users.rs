@@ -129,10 +129,8 @@ async fn a_native_password_is_both_credentials_and_replaces_both() {
     };
     access.create_user(user).await.unwrap();
     assert_eq!(set(&mut admin, credential(SHA_256, "other")).await, 0);
-    assert_eq!(
-        credentials(&mut admin).await,
-        [(SHA_256, 4096), (SHA_512, 16_384)]
-    );
+    // The old password must not go on working by the other mechanism.
+    assert_eq!(credentials(&mut admin).await, [(SHA_256, 4096)]);
     let update = v1::UpdateUserRequest {
         name: "app".into(),
         password,

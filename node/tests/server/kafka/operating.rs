@@ -254,6 +254,17 @@ async fn a_reassignment_to_a_stopped_node_waits_and_can_be_cancelled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_topic_that_asks_for_two_replicas_gets_three_unless_the_cluster_says_otherwise() {
+    for (settings, replicas) in [(&[][..], 3), (&[("topics.raise_two_replicas", "false")], 2)] {
+        let broker = Broker::start_with(3, settings).await;
+        let mut create = create_assigned("t", &[]);
+        create.topics[0].replication_factor = 2;
+        let created = broker.connect().await.call(7, &create).await;
+        assert_eq!(created.topics[0].replication_factor, replicas);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn creations_follow_the_default_factor_and_are_refused_in_kafkas_order_and_words() {
     let broker = Broker::start_with(3, &[("kafka.default_replication", "1")]).await;
     let mut wire = broker.connect().await;

@@ -29,6 +29,7 @@ use futures_util::FutureExt;
 use imprint_node_base::{
     access::{Resource, Right},
     failure::Failure,
+    finding::{Code, Finding},
     request::CallContext,
     support::btree,
 };
@@ -223,8 +224,14 @@ impl Draft {
         let names = btree::set(names.into_iter().map(String::as_str));
         if !names.is_empty() {
             let names = Vec::from_iter(names).join(", ");
-            self.0.risks.push(format!("pruning resets {names}"));
+            let found = Code::ResetsSettings.about(&self.0.name, format!("pruning resets {names}"));
+            self.risk(found);
         }
+    }
+
+    fn risk(&mut self, found: Finding) {
+        self.0.risks.push(found.text.clone());
+        self.0.findings.push(found);
     }
 
     fn step(mut self, kind: Kind) -> FileDifference {

@@ -1,6 +1,9 @@
 //! Takes a comparison's steps in order on a copy of the state, and judges each by the difference that it makes there.
 
-use super::{Comparison, Draft, kind_of, step::request_of};
+use super::{
+    Comparison, Draft, kind_of,
+    step::{context_of, named_for, premise_of, request_of},
+};
 use crate::{ask_each, changes, difference::Difference};
 use imprint_node_base::{
     change::Verdict,
@@ -29,15 +32,21 @@ impl Comparison<'_> {
                 let after = self.after(&states[at], one);
                 states.push(after);
             }
-            let verdicts = states
-                .windows(2)
-                .map(|pair| changes::judge(self.core, (&pair[0], &pair[1]), self.context));
+            let contexts = Vec::from_iter(window.iter().map(|one| {
+                kind_of(one).map_or_else(
+                    || self.context.clone(),
+                    |kind| context_of(kind, self.context),
+                )
+            }));
+            let verdicts = states.windows(2).zip(&contexts);
+            let verdicts = verdicts
+                .map(|(pair, context)| changes::judge(self.core, (&pair[0], &pair[1]), context));
             let verdicts = ask_each(Vec::from_iter(verdicts)).await;
             let mut all_go_ahead = true;
-            for ((one, verdict), pair) in window.iter_mut().zip(verdicts).zip(states.windows(2)) {
+            for (at, (one, verdict)) in window.iter_mut().zip(verdicts).enumerate() {
                 if let Some(step) = &mut one.step {
-                    step.premise = Difference::new(&pair[0], &pair[1]).premise();
-                    step.risks = verdict.risks().map(|risk| risk.digest).collect();
+                    let difference = Difference::new(&states[at], &states[at + 1]);
+                    step.premise = premise_of(&difference, &verdict, &contexts[at]);
                     *one = self.judged(Draft(std::mem::take(one)), verdict);
                     all_go_ahead &= one.step.is_some();
                 }
@@ -80,10 +89,8 @@ impl Comparison<'_> {
 
     fn judged(&self, mut draft: Draft, verdict: Verdict) -> FileDifference {
         let (name, kind) = (draft.0.name.clone(), kind_of(&draft.0));
-        let mut named = match (draft.0.effect(), kind) {
-            (FileEffect::Remove, _) | (_, None) => Vec::new(),
-            (_, Some(kind)) => request_of(kind).accepts().unwrap_or_default(),
-        };
+        let mut named = kind.map(named_for).unwrap_or_default();
+        let is_update = matches!(kind, Some(Kind::UpdateTopic(_)));
         // Pruning deletes only a topic that is empty.
         named.push(Code::DeletesTopic);
         let deletes_stored = verdict
@@ -111,35 +118,37 @@ impl Comparison<'_> {
         let texts = |keep: fn(&Finding) -> bool| {
             Vec::from_iter(
                 open.iter()
-                    .filter(|one| keep(one))
+                    .filter(|one| keep(one) && !self.context.accepts_risk(one))
                     .map(|one| one.text.as_str()),
             )
             .join(", and ")
         };
         let of_keys = texts(|one| Code::MovesKeys.is_of(one) || Code::SplitsKeys.is_of(one));
         if !of_keys.is_empty() {
-            return draft.withheld(format!(
-                "{of_keys}: list the topic as it is, or pass --move-keys"
-            ));
+            let problem = format!("{of_keys}: list the topic as it is, or pass --move-keys");
+            // The topic's later steps rely on its settings.
+            return match is_update {
+                true => draft.refused(Subreason::ConfirmationRequired.failure(problem)),
+                false => draft.withheld(problem),
+            };
         }
-        if !open.is_empty()
+        let all = texts(|_| true);
+        if !all.is_empty()
             && (draft.0.section(), draft.0.effect()) == (FileSection::Topics, FileEffect::Remove)
         {
             let delete = suggest("topic delete").arg(&name);
-            return draft.spared(format!("{}: list it, or run `{delete}`", texts(|_| true)));
+            return draft.spared(format!("{all}: list it, or run `{delete}`"));
         }
-        draft
-            .0
-            .risks
-            .extend(open.iter().map(|one| one.text.clone()));
-        draft.0.findings = open;
+        open.into_iter().for_each(|one| draft.risk(one));
         draft.0
     }
 
-    /// A file creates its users after its settings.
+    /// A file creates its users after its settings, and a tenant after those that it takes in have gone.
     fn is_settled_later(&self, finding: &Finding) -> bool {
-        let mut users = self.wanted.users.keys();
+        let (mut users, mut tenants) = (self.wanted.users.keys(), self.wanted.tenants.keys());
         Code::LimitsNobody.is_of(finding)
             && users.any(|name| finding.subject == format!("user {name}"))
+            || Code::LosesLimit.is_of(finding)
+                && tenants.any(|wider| finding.subject.starts_with(&format!("tenant {wider}")))
     }
 }

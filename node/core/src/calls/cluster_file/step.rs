@@ -4,7 +4,7 @@ use super::{Files, check, queues, topics::creation_warnings};
 use crate::{
     Core,
     access::{Need, Rule, rules::whole},
-    changes::Resolve,
+    changes::{self, Resolve},
     difference::Difference,
     guards::Guard,
     users::{acl_records, check_count},
@@ -12,9 +12,11 @@ use crate::{
 use futures_util::FutureExt;
 use imprint_node_base::{
     access::{Principal, Resource, Right},
+    change::Verdict,
     failure::{Failure, Reason},
     finding::Code,
     request::CallContext,
+    support::btree,
 };
 use imprint_node_state::controller::{
     ControllerState, configs::DEAD_LETTER_TOPIC, kafka_access::ChangeQuotas, mutation::Mutation,
@@ -107,37 +109,73 @@ impl Files<'_> {
             .kind
             .ok_or_else(|| Failure::invalid("step", "is required"))?;
         let state = core.router.current_state(context).await?;
-        if let Err(failure) = check_premise(core, &kind, step.premise, &state) {
-            let action = core.node.access.admit(request_of(&kind), context)?;
-            return action.finish(Err(failure));
-        }
-        let mut context = context.as_reviewed(step.risks);
-        if !Guard::NewRiskIsStale.is_in() {
-            context = context.accepting(Code::ALL.iter().copied());
-        }
+        let context = &context_of(&kind, context);
+        let context = match reviewed_risks(core, &kind, step.premise, &state, context)
+            .boxed()
+            .await
+        {
+            Ok(digests) => context.as_reviewed(digests),
+            Err(failure) => {
+                return core
+                    .node
+                    .access
+                    .admit(request_of(&kind), context)?
+                    .finish(Err(failure));
+            }
+        };
         let warnings = take(core, kind, &state, &context).boxed().await?;
         Ok(v1::ApplyStepResponse { warnings })
     }
 }
 
-fn check_premise(
+/// The risks that a step's request is named for. Pruning is not named for what a removal leads to.
+pub(super) fn named_for(kind: &Kind) -> Vec<Code> {
+    match kind {
+        Kind::DeleteTenant(_) | Kind::DeleteEmptyTopic(_) | Kind::DeleteBindings(_) => Vec::new(),
+        _ => request_of(kind).accepts().unwrap_or_default(),
+    }
+}
+
+pub(super) fn context_of(kind: &Kind, caller: &CallContext) -> CallContext {
+    caller.accepting(named_for(kind))
+}
+
+/// A risk whose code is accepted is left out, so it may come and go.
+pub(super) fn premise_of(
+    difference: &Difference<'_>,
+    verdict: &Verdict,
+    context: &CallContext,
+) -> u64 {
+    let open = verdict
+        .risks()
+        .filter(|risk| Guard::NewRiskIsStale.is_in() && !context.accepts_risk(risk));
+    let digests = btree::set(open.map(|risk| risk.digest));
+    digests
+        .into_iter()
+        .fold(difference.premise(), u64::wrapping_add)
+}
+
+/// The digests of the step's risks, if all is as the comparison has shown it.
+async fn reviewed_risks(
     core: &Core,
     kind: &Kind,
     premise: u64,
     state: &ControllerState,
-) -> Result<(), Failure> {
+    context: &CallContext,
+) -> Result<Vec<u64>, Failure> {
     // It replaces nothing, and fails if the name is taken.
     if matches!(kind, Kind::CreateTopic(_)) {
-        return Ok(());
+        return Ok(Vec::new());
     }
-    let mut after = state.clone();
-    request_of(kind).resolve(core, &mut after)?;
-    let message =
-        "this has changed since the comparison, so the step was not taken; apply the file again";
-    match Difference::new(state, &after).premise() == premise {
-        true => Ok(()),
-        false => Err(Failure::new(Reason::Stale, message)),
+    let (after, verdict) = changes::dry_run(core, request_of(kind), state, context).await?;
+    if premise_of(&Difference::new(state, &after), &verdict, context) == premise {
+        return Ok(verdict.risks().map(|risk| risk.digest).collect());
     }
+    let risks = String::from_iter(verdict.risks().map(|risk| format!("; now {}", risk.text)));
+    let message = format!(
+        "this has changed since the comparison, so the step was not taken{risks}; apply the file again"
+    );
+    Err(Failure::new(Reason::Stale, message))
 }
 
 /// Returns the step's warnings.

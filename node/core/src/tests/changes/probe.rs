@@ -154,7 +154,8 @@ impl Seen {
                     name,
                 )?;
                 announced.check(
-                    after.dead_letters.as_deref() == Some(name),
+                    after.dead_letters.as_deref() == Some(name)
+                        && after.topics.values().any(|it| it.has_queue),
                     Risk::LosesDeadLetters,
                     name,
                 )?;

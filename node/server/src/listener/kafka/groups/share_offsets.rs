@@ -211,6 +211,7 @@ async fn try_alter(
     let moves = Vec::from_iter(
         named
             .iter()
+            .filter(|(.., offset)| **offset != i64::from(NONE))
             .map(|&(topic, partition, offset)| v1::SeekResult {
                 topic: topic.clone(),
                 partition,

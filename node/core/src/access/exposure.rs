@@ -103,6 +103,29 @@ impl Access {
         None
     }
 
+    /// A finding about a topic or a group that the caller may not describe keeps only its code.
+    pub(crate) fn without_hidden_names(
+        &self,
+        mut all: Vec<Finding>,
+        context: &CallContext,
+    ) -> Vec<Finding> {
+        for one in &mut all {
+            let resource = match one.subject.split_once(' ') {
+                Some(("topic", name)) => Resource::Topic(name),
+                Some(("group" | "queue", name)) => Resource::Group(name),
+                _ => continue,
+            };
+            if !self.may(context, Right::Describe, resource) {
+                one.text = format!(
+                    "a topic or a group that is hidden by rights has the finding {}",
+                    one.code
+                );
+                "hidden".clone_into(&mut one.subject);
+            }
+        }
+        all
+    }
+
     /// Whether `users` give this to a user who has logged in, from any address.
     pub(crate) fn is_granted(
         &self,
@@ -141,9 +164,12 @@ impl Access {
             after: Resource::Topic(copy),
         }];
         let (who, _) = self.first_gainer([users, users], (&probes, lacked), None, context)?;
-        let text = format!(
-            "{who} may not read topic {original:?}, and could read its messages in topic {copy:?}"
-        );
+        let source = match self.may(context, Right::Describe, Resource::Topic(original)) {
+            true => format!("topic {original:?}"),
+            false => "a topic".to_owned(),
+        };
+        let text =
+            format!("{who} may not read {source}, and could read its messages in topic {copy:?}");
         Some(resting_on(
             Code::OpensCopy.about_topic(copy, text),
             original,

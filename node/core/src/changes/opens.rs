@@ -100,7 +100,11 @@ fn of_denial(case: &Case<'_>, denial: &Binding, users: [&Users; 2]) -> Option<Fi
         operation_name(probe.right as i32),
         bindings::describe(&wire),
     );
-    let text = format!("{who} gets {operation} on {} without {denial}", probe.after);
+    let on = match case.may(Right::Describe, probe.after) {
+        true => probe.after.to_string(),
+        false => "something".to_owned(),
+    };
+    let text = format!("{who} gets {operation} on {on} without {denial}");
     Some(Code::OpensData.about(denial, text))
 }
 

@@ -66,7 +66,13 @@ impl Core {
             node_id: self.node_id().0,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             not_ready_reason: self.readiness().err().unwrap_or_default(),
-            problems: finding::sentences(&self.health.problems(), Severity::Problem),
+            problems: finding::sentences(
+                &self
+                    .node
+                    .access
+                    .without_hidden_names(self.health.problems(), context),
+                Severity::Problem,
+            ),
             settings,
             metrics,
             metrics_truncated,

@@ -2,6 +2,7 @@
 
 use crate::Core;
 use imprint_node_base::finding::Code;
+use imprint_node_base::finding::{self, Severity};
 use imprint_node_base::{
     access::{Resource, Right},
     failure::Failure,
@@ -27,8 +28,13 @@ impl Core {
 
     /// The status as this caller may see it. Every user gets what a client needs to find the nodes.
     pub fn status_for(&self, context: &CallContext) -> v1::GetStatusResponse {
-        let status = self.status(&context.listener);
+        let mut status = self.status(&context.listener);
         if self.may(context, Right::Describe, Resource::Cluster) {
+            status.findings = self
+                .node
+                .access
+                .without_hidden_names(status.findings, context);
+            status.problems = finding::sentences(&status.findings, Severity::Problem);
             return status;
         }
         let state = self.controller();

@@ -295,7 +295,10 @@ impl Operations {
             let access = &self.node.access;
             access.may(context, Right::Describe, Resource::Topic(&topic.name))
         });
-        let mut findings = survey.findings();
+        let mut findings = self
+            .node
+            .access
+            .without_hidden_names(survey.findings(), context);
         findings.extend(redundancy::warnings(state, visible));
         let findings = finding::grouped(findings);
         Ok(v1::ReplicationStatus {

@@ -75,11 +75,19 @@ pub async fn check<C: Cluster>(
     };
     match attempt::<C, _>("ask all nodes", wait, cluster.replication_status()).await? {
         Ok(survey) => {
-            all.extend(finding::or_sentences(
-                &survey.findings,
-                &survey.problems,
-                &survey.warnings,
-            ));
+            let of_all =
+                finding::or_sentences(&survey.findings, &survey.problems, &survey.warnings);
+            // Those count the answering node's too.
+            for own in &mut all {
+                if let Some(same) = of_all.iter().find(|one| {
+                    (&one.code, &one.subject, one.severity)
+                        == (&own.code, &own.subject, own.severity)
+                }) && same.more > 0
+                {
+                    own.clone_from(same);
+                }
+            }
+            all.extend(of_all);
             leaderless = survey.leaderless_partitions;
         }
         Err(problem) => all.push(problem),

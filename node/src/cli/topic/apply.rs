@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use imprint_client::v1::{self, FileDifference, FileSection, file_step::Kind};
 use imprint_node_base::support::btree;
 use imprint_node_base::support::suggest::suggest;
-use imprint_node_state::controller::settings::{self, PROTECTED, Settings};
+use imprint_node_state::controller::settings::{self, CLEANUP_POLICY, PROTECTED, Settings};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -131,7 +131,7 @@ async fn apply(
     args: &ApplyArgs,
     done: &mut Done,
 ) -> Result<(), CliError> {
-    let mut withheld = Vec::new();
+    let (mut withheld, mut lacks_settings) = (Vec::new(), false);
     for difference in differences {
         if !difference.reason.is_empty() {
             return Err(cluster_file::problem_of(difference));
@@ -142,7 +142,16 @@ async fn apply(
             continue;
         };
         let (change, risks) = (describe(step), difference.risks.join(", and "));
+        // It was judged with the settings before it.
+        if lacks_settings && update_in(step).is_none() {
+            withheld.push(format!("{change}, which follows that"));
+            continue;
+        }
         if let Some(flags) = cluster_file::lacking_flags(&[difference], args.yes, &args.ignored) {
+            lacks_settings = update_in(step).is_some_and(|update| {
+                let mut names = update.set.keys().chain(&update.unset);
+                names.any(|name| name == CLEANUP_POLICY.name)
+            });
             if args.dry_run || args.yes || !can_ask() {
                 withheld.push(format!("{risks}: {}", remedy(step, differences, &flags)));
                 continue;
@@ -154,6 +163,7 @@ async fn apply(
                 }
                 answer => answer?,
             }
+            lacks_settings = false;
         }
         done.warnings.extend(match args.dry_run {
             true => difference.warnings.clone(),

@@ -314,3 +314,16 @@ fn a_code_accepts_no_other_and_a_wider_tenant_loses_no_limit() {
         "tenants: [{prefix: a., max_partitions: 9}]",
     );
 }
+
+#[test]
+fn denials_stay_until_logins_are_on() {
+    let live = Live::start(1);
+    live.all_ok(&["topic create payroll", "acl deny * read --topic payroll"]);
+    let file = "{settings: {auth.required: true}, bindings: []}";
+    assert_reports(
+        &live.run("apply - --prune --yes --ignore opens-data", file),
+        1,
+        "logins are not on yet",
+    );
+    assert!(live.ok("acl bindings").contains("payroll"));
+}

@@ -65,6 +65,9 @@ impl Comparison<'_> {
 
     pub(super) fn denial_removals(&self, spared: &Spared) -> Vec<FileDifference> {
         self.binding_removals(self.users(), true, |one| {
+            if spared.logins {
+                return Some("logins are not on yet".to_owned());
+            }
             let is_covered = |name: &&String| pattern_covers(&one.name, one.prefix, name);
             let guarded = match one.to_wire().resource() {
                 BindingResource::Topic => spared

@@ -28,6 +28,7 @@ use check::Wanted;
 use futures_util::FutureExt;
 use imprint_node_base::{
     access::{Resource, Right},
+    config::keys,
     failure::Failure,
     finding::{Code, Finding},
     request::CallContext,
@@ -134,6 +135,8 @@ struct Spared {
     topics: BTreeSet<String>,
     queues: BTreeSet<String>,
     users: BTreeSet<String>,
+    /// The file turns logins on, and its caller cannot.
+    logins: bool,
 }
 
 impl Comparison<'_> {
@@ -182,9 +185,16 @@ impl Comparison<'_> {
         self.rehearse(so_far, arrivals).await;
         self.rehearse(so_far, denials).await;
         self.rehearse(so_far, self.changed_quotas()).await;
-        self.rehearse(so_far, self.denial_removals(&spared)).await;
-        // The settings of logins, once users can log in.
+        // The settings of logins, once users can log in. Until they are on, a denial may be all that guards a topic.
+        spared.logins = settings.late.iter().any(|one| one.spared)
+            && !self.core.node.access.is_required()
+            && self
+                .wanted
+                .settings
+                .get(keys::AUTH_REQUIRED.path)
+                .is_some_and(|it| it == "true");
         self.rehearse(so_far, settings.late).await;
+        self.rehearse(so_far, self.denial_removals(&spared)).await;
         std::mem::take(&mut so_far.differences)
     }
 

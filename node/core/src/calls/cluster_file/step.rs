@@ -24,6 +24,9 @@ use imprint_node_state::controller::{
 };
 use imprint_proto::v1::{self, file_step::Kind};
 
+/// The bits of a premise that are not about risks.
+const REPLACED: u64 = 0xffff_ffff;
+
 /// The handler refuses a request without a step.
 pub(crate) fn to_apply<'a>(request: &'a v1::ApplyStepRequest, caller: &Principal) -> Vec<Need<'a>> {
     let kind = request.step.as_ref().and_then(|step| step.kind.as_ref());
@@ -140,7 +143,7 @@ pub(super) fn context_of(kind: &Kind, caller: &CallContext) -> CallContext {
     caller.accepting(named_for(kind))
 }
 
-/// A risk whose code is accepted is left out, so it may come and go.
+/// The low half is for what the step replaces, and the high half for its risks. One whose code is accepted is left out, so it may come and go.
 pub(super) fn premise_of(
     difference: &Difference<'_>,
     verdict: &Verdict,
@@ -150,9 +153,7 @@ pub(super) fn premise_of(
         .risks()
         .filter(|risk| Guard::NewRiskIsStale.is_in() && !context.accepts_risk(risk));
     let digests = btree::set(open.map(|risk| risk.digest));
-    digests
-        .into_iter()
-        .fold(difference.premise(), u64::wrapping_add)
+    digests.into_iter().fold(0, u64::wrapping_add) << 32 | difference.premise() & REPLACED
 }
 
 /// The digests of the step's risks, if all is as the comparison has shown it.
@@ -168,7 +169,12 @@ async fn reviewed_risks(
         return Ok(Vec::new());
     }
     let (after, verdict) = changes::dry_run(core, request_of(kind), state, context).await?;
-    if premise_of(&Difference::new(state, &after), &verdict, context) == premise {
+    // With no risk left, it does less than was shown.
+    if [premise, premise & REPLACED].contains(&premise_of(
+        &Difference::new(state, &after),
+        &verdict,
+        context,
+    )) {
         return Ok(verdict.risks().map(|risk| risk.digest).collect());
     }
     let risks = String::from_iter(verdict.risks().map(|risk| format!("; now {}", risk.text)));

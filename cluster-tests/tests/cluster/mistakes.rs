@@ -152,10 +152,8 @@ async fn a_change_that_deletes_messages_says_how_many() {
     }
 
     // A limit that was ignored comes into force.
-    assert_eq!(
-        warnings(&cluster, "--set cleanup_policy=none --set retention_ms=1ms"),
-        ""
-    );
+    let ignored = warnings(&cluster, "--set cleanup_policy=none --set retention_ms=1ms");
+    assert_has(&ignored, "retention_ms has no effect");
     let dry = warnings(&cluster, "--unset cleanup_policy --dry-run");
     assert_has(&dry, "up to 5 of them");
     assert_eq!(warnings(&cluster, "--unset cleanup_policy --yes"), dry);
@@ -185,8 +183,9 @@ async fn closing_segments_sooner_counts_as_deleting_under_a_size_limit_or_compac
     let input = cluster.dir().join("input");
     std::fs::write(&input, format!("k={:1000}\n", 0).repeat(300)).unwrap();
     for (topic, limit, warning) in [
-        ("sized", "retention_bytes=100KiB", "more than 100 KiB"),
-        ("table", "cleanup_policy=compact", "of the 300 stored"),
+        ("sized", "retention_bytes=100KiB", Some("more than 100 KiB")),
+        // Compaction promises to keep no replaced value.
+        ("table", "cleanup_policy=compact", None),
     ] {
         let create = format!("topic create {topic} --set {limit} --set protected=true");
         run(&cluster, &create);
@@ -211,10 +210,12 @@ async fn closing_segments_sooner_counts_as_deleting_under_a_size_limit_or_compac
 
         run(&cluster, &format!("topic alter {topic} --unset protected"));
         let (status, _, stderr) = try_run(&cluster, &apply(&cluster, topic, ("segment.ms", "100")));
-        assert_eq!(status, Some(1), "{stderr}");
-        assert_has(&stderr, "could delete");
-        let alter = format!("topic alter {topic} --set segment_ms=100 --yes");
-        assert_has(&run(&cluster, &alter).1, warning);
+        assert_eq!(status, Some(warning.is_some().into()), "{stderr}");
+        if let Some(warning) = warning {
+            assert_has(&stderr, "this deletes");
+            let alter = format!("topic alter {topic} --set segment_ms=100 --yes");
+            assert_has(&run(&cluster, &alter).1, warning);
+        }
         assert_eq!(settings()["segment_ms"], "100");
     }
 }

@@ -6,7 +6,7 @@
 )]
 
 pub mod access;
-pub mod change;
+
 pub mod clients;
 pub mod config;
 pub mod failure;
@@ -22,3 +22,5 @@ pub mod support;
 pub mod tls;
 pub mod turns;
 pub mod version;
+
+pub use request::change;

@@ -5,9 +5,11 @@
 //!
 //! Neither type can be built without an [`Identity`].
 
+pub mod change;
+
+use self::change::Change;
 use crate::{
     access::{Login, Principal},
-    change::Change,
     clients::Event,
     config::DEFAULT_LISTENER,
     failure::{Failure, Reason},

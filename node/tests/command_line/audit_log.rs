@@ -117,7 +117,8 @@ fn a_line_has_what_changed_and_what_was_accepted_or_refused() {
         &format!("produce t --file {}", input.path().display()),
         "group seek g t --to 1 -y",
         "group seek g t --to 3 -y",
-        "group reset q t --to start -y",
+        "group seek gone t --to 2 -y",
+        "group delete gone -y",
         "group configure q --dead-letter dead",
         "topic delete dead -y",
         "topic alter t --set retention_ms=2d",
@@ -134,6 +135,7 @@ fn a_line_has_what_changed_and_what_was_accepted_or_refused() {
     eventually!(blocking, "the offset is committed", commit(&mut kafka, 2));
     for fields in [
         r#"action="SeekGroup" subject="group g" before=["t/0=1"] after=["t/0=3"] accepted="skips-messages""#,
+        r#"action="DeleteGroup" subject="group gone" before=["t/0=2"]"#,
         r#"accepted="deletes-topic" refused="loses-dead-letters""#,
         r#"action="UpdateTopic" subject="topic t" before=["retention_ms=86400000"] after=["retention_ms=172800000"]"#,
         r#"action="CreateUser" subject="user ann" after=["password of ann=set", "user=ann"]"#,

@@ -331,7 +331,12 @@ fn health_fails_when_a_node_is_down() {
         .block_on(live.cluster.nodes.pop().unwrap().shutdown());
     live.server = live.cluster.servers();
     assert!(health(&live, 4, "node 3 is down"));
-    assert!(health(&live, 4, "partition t/0, replica on node 3: "));
+    // Its replicas are counted in that line.
+    assert!(health(&live, 4, "replica(s)"));
+    assert!(
+        !String::from_utf8_lossy(&live.run("cluster health", "").stdout)
+            .contains("replica on node 3")
+    );
     let is_degraded = || {
         live.ok("cluster status")
             .contains("degraded: no heartbeat from node 3")

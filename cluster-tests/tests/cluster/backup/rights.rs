@@ -101,6 +101,8 @@ async fn without_logins_a_denial_of_reading_stops_consumers_and_no_backup() {
     deny_everyone(&cluster, BindingOperation::Read, "t").await;
     shell.expect(&cluster, "consume t -e", 1, "denies");
     shell.run(&cluster, "backup vault");
-    shell.run(&cluster, "restore vault --topic t --as u");
+    let restore = "restore vault --topic t --as u";
+    shell.expect(&cluster, restore, 1, "--ignore opens-copy");
+    shell.run(&cluster, &format!("{restore} --ignore opens-copy"));
     assert_eq!(shell.run(&cluster, "consume u -e"), "kept\n");
 }

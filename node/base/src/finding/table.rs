@@ -287,8 +287,7 @@ codes! {
         "A limit on connections names a user who is not stored, and may be misspelt.",
         "pass --yes (accept_risks in gRPC)";
     LosesDeadLetters = "loses-dead-letters", kafka_goes_on("`group configure`"),
-        "A queue stays, and its dead-letter topic or that setting goes.",
-        "pass --ignore loses-dead-letters, or first run `imprint group configure --dead-letter`";
+        "A queue stays, and its dead-letter topic or that setting goes.";
     LosesLimit = "loses-limit", kafka_refused("`tenant delete`"),
         "Topics stay, and their tenant goes.";
     LosesProtection = "loses-protection", kafka_goes_on("`protected=false`"),

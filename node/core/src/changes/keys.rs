@@ -34,7 +34,7 @@ async fn of_growth(case: &Case<'_>, topic: &TopicRecord, total: usize) -> Vec<Fi
     let finding = |(is_of_compaction, text): (bool, String)| {
         let (code, text) = match is_of_compaction {
             true if is_protected(&topic.settings) => {
-                (Code::MovesKeys, text + "; the topic is protected")
+                (Code::MovesKeys, text + "; the topic has protected=true")
             }
             true => (Code::SplitsKeys, text),
             false => (Code::MovesKeys, text),

@@ -166,7 +166,33 @@ async fn of_dead_letters(case: &Case<'_>, queue: &str) -> Vec<Finding> {
     let opened = |source: &String| {
         access.opened_copy(users, (source, target), &[Verdict::Denied], case.context)
     };
-    sources.iter().filter_map(opened).collect()
+    if !sources.is_empty() || copied_to(before, queue) == Some(target) {
+        return sources.iter().filter_map(opened).collect();
+    }
+    // Its workers may come to read any topic.
+    let denials = users
+        .bindings
+        .sorted
+        .iter()
+        .filter(|one| one.deny && one.to_wire().resource() == BindingResource::Topic);
+    let denied = denials.filter_map(|one| {
+        let mut topics = after
+            .topics
+            .values()
+            .filter(|topic| !topic.is_internal() && topic.name != target);
+        topics
+            .find(|topic| pattern_covers(&one.name, one.prefix, &topic.name))
+            .map(|topic| &topic.name)
+    });
+    let found = btree::set(denied).into_iter().find_map(opened);
+    Vec::from_iter(found.map(|one| Finding {
+        text: format!("queue {queue:?} may read any topic, but {}", one.text),
+        remedy: format!(
+            "pass --ignore {}, or name the queue's topics with --topics",
+            one.code
+        ),
+        ..one
+    }))
 }
 
 fn of_settings(case: &Case<'_>) -> Vec<Finding> {

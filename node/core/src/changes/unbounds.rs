@@ -7,6 +7,7 @@ use imprint_node_base::{
     access::{Resource, Right},
     finding::{Code, Finding, with_figure},
     request::CallContext,
+    support::suggest::suggest,
 };
 use imprint_node_state::controller::protection::is_protected;
 use imprint_proto::v1::Figure;
@@ -29,19 +30,25 @@ pub(super) async fn check(case: &Case<'_>) -> Vec<Finding> {
         }
     }
     for topic in difference.deleted_topics() {
-        let queues = after.sections.configs.groups.keys();
-        for queue in queues.filter(|queue| dead_letter_topic(after, queue) == Some(&topic.name)) {
-            // A deleted queue leaves its settings, which need not hold up someone who deletes the topic by its name.
-            if case.context.accepts(Code::DeletesTopic) && !may_have_begun(case, queue).await {
-                continue;
-            }
-            let queue = match case.may(Right::Describe, Resource::Group(queue)) {
-                true => format!("queue {queue:?}"),
-                false => "a queue".to_owned(),
+        let mut queues = after.sections.configs.groups.keys();
+        if let Some(queue) =
+            queues.find(|queue| dead_letter_topic(after, queue) == Some(&topic.name))
+        {
+            let (queue, remedy) = match case.may(Right::Describe, Resource::Group(queue)) {
+                true => {
+                    let clear = suggest("group configure").arg(queue).switch("--replace");
+                    (
+                        format!("queue {queue:?}"),
+                        format!(", or first clear the queue's settings with `{clear}`"),
+                    )
+                }
+                false => ("a queue".to_owned(), String::new()),
             };
             let text = format!("topic {} takes the dead letters of {queue}", topic.name);
-            all.push(Code::LosesDeadLetters.about_topic(&topic.name, text));
-            break;
+            all.push(Finding {
+                remedy: format!("pass --ignore {}{remedy}", Code::LosesDeadLetters.name()),
+                ..Code::LosesDeadLetters.about_topic(&topic.name, text)
+            });
         }
     }
     for queue in difference.groups() {

@@ -301,6 +301,12 @@ impl Operations {
             .without_hidden_names(survey.findings(), context);
         findings.extend(redundancy::warnings(state, visible));
         let findings = finding::grouped(findings);
+        // A script that watches the warnings must not lose sight of one as it gets worse.
+        let is_warned_of = |one: &&Finding| {
+            one.severity() == Severity::Warning
+                || Code::LimitReached.is_of(one)
+                || Code::RetentionHeld.is_of(one)
+        };
         Ok(v1::ReplicationStatus {
             nodes: nodes.collect(),
             leaderless_partitions: led().filter(Option::is_none).count() as u64,
@@ -312,7 +318,11 @@ impl Operations {
             leader_balance: !state.sections.placement.leader_balance_off
                 && survey.reports.values().any(|report| report.balances),
             problems: finding::sentences(&findings, Severity::Problem),
-            warnings: finding::sentences(&findings, Severity::Warning),
+            warnings: findings
+                .iter()
+                .filter(is_warned_of)
+                .map(finding::sentence)
+                .collect(),
             findings,
         })
     }

@@ -364,8 +364,25 @@ impl Queues {
             Err(failure) if is_missing(&failure) => {}
             Err(failure) => return Err(failure),
         }
+        let (describe, as_node) = (
+            v1::DescribeGroupRequest {
+                group: group.clone(),
+            },
+            CallContext::node(context.left() / 2),
+        );
+        let before = Box::pin(self.groups.describe_group(describe, &as_node)).await;
         match self.groups.delete_group(request, context).await {
-            Ok(_) => {}
+            // The audit line keeps the offsets.
+            Ok(_) => context.outcome(|outcome| {
+                let committed = before.into_iter().flat_map(|it| it.partitions);
+                outcome.verdict.edits.extend(committed.filter_map(|one| {
+                    Some(Edit {
+                        name: format!("{}/{}", one.topic, one.partition),
+                        before: Some(one.next_offset?.to_string()),
+                        after: None,
+                    })
+                }));
+            }),
             // A client can fetch without ever joining.
             Err(failure) if is_missing(&failure) && delete_queues().await? => {}
             Err(failure) => return Err(failure),

@@ -36,7 +36,7 @@ fn a_file_creates_grows_and_changes_topics_and_does_not_delete_unasked() {
             3,
             json!({ "retention_ms": "30d", "segment_ms": "1h", "min.insync.replicas": 1 })
         )),
-        "topic orders: grew to 3 partitions\ntopic orders: set retention_ms=30d segment_ms=1h\n"
+        "topic orders: set retention_ms=30d segment_ms=1h\ntopic orders: grew to 3 partitions\n"
     );
     let kept = state(&live);
     assert_eq!((kept.0, &kept.1["retention_ms"]), (3, &json!("2592000000")));
@@ -44,12 +44,12 @@ fn a_file_creates_grows_and_changes_topics_and_does_not_delete_unasked() {
     for (file, says) in [
         (
             orders(3, json!({ "retention.ms": "30ms", "segment.ms": 5000 })),
-            "list the former values, pass --yes, or run \
+            "list the former values, pass --ignore deletes-messages, or run \
              `imprint topic alter orders --set retention_ms=30ms --set segment_ms=5000`",
         ),
         (
             orders(3, json!({ "cleanup.policy": "compact" })),
-            "could delete each message whose key has a newer message",
+            "this deletes each message whose key has a newer message",
         ),
         (orders(2, json!({})), "orders has 3 partitions"),
         (
@@ -175,9 +175,12 @@ fn growth_that_moves_keys_is_named_and_needs_a_flag() {
     }
     let both =
         json!([{ "name": "plain", "partitions": 2, "config": { "cleanup.policy": "compact" } }]);
-    for line in ["topic apply -", "topic apply - --yes --dry-run"] {
+    for line in [
+        "topic apply -",
+        "topic apply - --ignore deletes-messages --dry-run",
+    ] {
         let output = live.run(line, &both.to_string());
-        assert_reports(&output, 1, "plain is to be compacted");
+        assert_reports(&output, 1, "and compaction then keeps their old values");
     }
     for topic in ["empty", "keyless", "plain"] {
         let output = live.run("topic apply -", &grown(topic));
@@ -340,7 +343,13 @@ fn pruning_deletes_nothing_unasked_and_leaves_the_protection_and_the_partitioner
     }
     let file = orders(1, json!({ "segment.bytes": "64KiB" }));
     assert_reports(&live.run("topic apply - --prune", &file), 1, "pass --yes");
-    live.pipe("topic apply - --prune --yes", &file);
+    let pruned = "topic apply - --prune --yes";
+    assert_reports(
+        &live.run(pruned, &file),
+        1,
+        "pass --ignore deletes-messages",
+    );
+    live.pipe(&format!("{pruned} --ignore deletes-messages"), &file);
     live.ok("topic alter orders --set protected=true");
     let said = live.pipe("topic apply - --prune", &file);
     assert!(said.contains("stays protected"), "{said}");

@@ -115,7 +115,13 @@ fn a_copy_gets_no_more_readers_than_its_original_unasked() {
         1,
         "--ignore opens-copy",
     );
-    live.ok("group configure q --dead-letter old");
+    live.all_ok(&["group configure q --dead-letter old", "topic create jobs"]);
+    assert_reports(
+        &live.run("group configure new --dead-letter open", ""),
+        1,
+        "may read any topic",
+    );
+    live.ok("group configure new --dead-letter open --topics jobs");
 }
 
 #[test]
@@ -204,7 +210,12 @@ fn a_deletion_names_kept_jobs_and_dead_letters() {
         0,
         "stays listed",
     );
-    live.ok("topic delete jobs dead -y");
+    assert_reports(
+        &live.run("topic delete dead -y", ""),
+        1,
+        "`imprint group configure q --replace`",
+    );
+    live.all_ok(&["group configure q --replace", "topic delete jobs dead -y"]);
 }
 
 #[test]

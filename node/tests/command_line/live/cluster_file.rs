@@ -188,7 +188,6 @@ fn a_step_is_refused_if_what_was_shown_has_changed_and_a_second_run_finishes() {
     let (live, file) = (Live::start(1), tempfile::NamedTempFile::new().unwrap());
     live.ok("topic create old");
     std::fs::write(&file, "topics: [{name: new}]\nusers: []\n").unwrap();
-    live.ok("user create app --no-password");
     let apply = format!("apply {} --prune", file.path().display());
     let raced = confirm_after(&live, &apply, || {
         live.pipe("produce old", "a\n");
@@ -198,6 +197,7 @@ fn a_step_is_refused_if_what_was_shown_has_changed_and_a_second_run_finishes() {
     assert_eq!(live.ok("consume old -e"), "a\n");
 
     live.ok("topic delete old --yes");
+    live.ok("user create app --no-password");
     let stale = confirm_after(&live, &apply, || {
         live.ok("acl grant app read --topic new");
     });
@@ -213,10 +213,10 @@ fn a_setting_that_deletes_messages_needs_consent_before_anything_changes() {
     live.pipe("produce t", "a\n");
     let file = "topics: [{name: a}, {name: t, config: {retention.ms: 30ms}}]\n";
     let unasked = live.run("apply -", file);
-    assert_reports(&unasked, 2, "--yes is required");
-    assert!(stdout(&unasked).contains("risk: the settings of t could delete"));
+    assert_reports(&unasked, 2, "--ignore deletes-messages is required");
+    assert!(stdout(&unasked).contains("risk: in topic t, this deletes"));
     assert_eq!(names(&live, "topics"), ["t"]);
-    live.pipe("apply - --yes", file);
+    live.pipe("apply - --ignore deletes-messages", file);
     assert_eq!(
         live.json("topic describe t")["settings"]["retention_ms"],
         "30"

@@ -71,7 +71,7 @@ fn a_change_that_deletes_stored_messages_says_how_many_and_needs_consent() {
     let short = file("t", json!({ "retention.ms": "7ms" }));
     assert_reports(&live.run("topic apply -", &short), 1, "up to 100 of them");
 
-    live.pipe("topic apply - --yes", &short);
+    live.pipe("topic apply - --ignore deletes-messages", &short);
     assert_eq!(settings(&live, "t")["retention_ms"], "7");
     live.ok("topic alter dormant --unset cleanup_policy --yes");
     assert_eq!(settings(&live, "dormant")["cleanup_policy"], Value::Null);

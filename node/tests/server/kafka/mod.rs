@@ -168,6 +168,7 @@ impl Broker {
 
     pub async fn delete_topic(&self, name: &str) {
         self.client
+            .accepting(&["loses-dead-letters"])
             .admin()
             .delete_topic(name)
             .await

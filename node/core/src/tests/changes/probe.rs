@@ -154,8 +154,7 @@ impl Seen {
                     name,
                 )?;
                 announced.check(
-                    after.dead_letters.as_deref() == Some(name)
-                        && after.topics.values().any(|it| it.has_queue),
+                    after.dead_letters.as_deref() == Some(name),
                     Risk::LosesDeadLetters,
                     name,
                 )?;

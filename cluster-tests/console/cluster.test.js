@@ -182,7 +182,7 @@ test("every page works with a node down, and the console recovers from an outage
   const attention = card(page, "Needs attention");
   await see(attention, "Node 2 is down");
   await see(attention, "Partition remote/0 has no leader");
-  await see(attention, "Partition orders/0, replica on node 2");
+  await see(attention, /Node 2 is down.*with \d+ replica/);
   await see(page.locator(".stats"), "at least 1.2K (the rest is unavailable)");
   await review(page, "overview-down");
   await press(page, "Topics");

@@ -162,7 +162,6 @@ test("a tombstone is refused where it would delete nothing", async (page) => {
   await fill(page, { key: "k" });
   await page.getByLabel("Tombstone").check();
   await press(page, "Review");
-  await press(page, "Confirm");
   await see(page.getByRole("alert"), /not compacted, so a tombstone deletes nothing/);
   assert.equal(await cluster.run("consume plain -e"), "");
 });

@@ -51,7 +51,9 @@ export async function overview(page) {
   const [verdict, problems, warnings, more] = await Promise.all(
     [badge, ...["li.bad", "li.warning", "footer"].map((part) => attention.locator(part))].map((part) => part.allTextContents()),
   );
-  return { verdict: verdict.join(), problems, warnings, more: Number(more.join().match(/\d+/)?.[0] ?? 0) };
+  // Each line ends with its code.
+  const texts = (/** @type {string[]} */ lines) => lines.map((line) => line.replace(/ [a-z-]+$/, ""));
+  return { verdict: verdict.join(), problems: texts(problems), warnings: texts(warnings), more: Number(more.join().match(/\d+/)?.[0] ?? 0) };
 }
 
 /**

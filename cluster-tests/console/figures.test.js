@@ -97,7 +97,7 @@ test("a long finding wraps", async (page) => {
   const problem = await commitBeyondTheEnd(group);
   await open(page);
   const finding = card(page, "Needs attention").locator("li.bad");
-  await hasTexts(finding, [sentence(problem)]);
+  await hasTexts(finding, [`${sentence(problem)} offset-beyond-end`]);
   await review(page, "long-finding");
   // A card that clipped or scrolled it would pass the review.
   for (const width of [390, 1280]) {

@@ -114,7 +114,7 @@ test("a change of settings deletes by no other limit than was shown", async (pag
       .toString("hex")
       .replace(/.{1000}/g, "$&\n"),
   );
-  await confirmIsRefused(page, "what the change deletes has changed");
+  await confirmIsRefused(page, "a risk has come up");
   assert.equal(await stored("limited"), 210);
 });
 

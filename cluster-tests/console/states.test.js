@@ -12,6 +12,7 @@ import { mkdirSync, readdirSync, readFileSync, renameSync, rmSync, statfsSync, w
 import { createServer } from "node:http";
 import { join } from "node:path";
 import { after, describe, it } from "node:test";
+import { setTimeout } from "node:timers/promises";
 import { PASSWORD } from "./audited.js";
 import { browserTests, eventually, PATIENCE_MS } from "./browser.js";
 import { Cluster, IMPRINT, ROOT } from "./cluster.js";
@@ -90,7 +91,12 @@ const CLUSTERS = [
       },
       {
         name: "a node is down, with the only replica of a partition",
-        reach: (cluster) => cluster.stopNode(3),
+        async reach(cluster) {
+          await cluster.stopNode(3);
+          await cluster.run("topic create accounts --set cleanup_policy=compact");
+          await cluster.run("produce accounts -K :", "ada:1\n");
+          await cluster.run("topic erase accounts --key ada --yes");
+        },
         alerts: {
           ImprintNodeDown: equals("up", 0),
           ImprintPartitionsLeaderless: above("partitions_leaderless"),
@@ -98,6 +104,13 @@ const CLUSTERS = [
         },
         verdict: "Unhealthy",
         findings: [/^Node 3 is down/, /^Partition lonely\/0 has no leader/],
+      },
+            {
+        name: "an erasure has waited for that node for 30 s",
+        reach: () => setTimeout(15_000),
+        alerts: { ImprintErasureStuck: above('findings{code="erasure-stuck"') },
+        verdict: "Unhealthy",
+        findings: [/^Erasure 1 in topic accounts cannot finish/],
       },
       {
         name: "every node is down",
@@ -191,6 +204,22 @@ const CLUSTERS = [
         },
         verdict: "Healthy",
         findings: [/revocation list .* expired/, /TLS files are unusable/, /provider's keys/],
+      },
+      {
+        name: "a tenant is full, and the quarantine keeps a file",
+        async reach(cluster) {
+          const quarantine = join(cluster.settings[0].data_dir, "quarantine");
+          mkdirSync(quarantine, { recursive: true });
+          writeFileSync(join(quarantine, "1-in-doubt-1"), "entries");
+          await cluster.run("tenant set open --max-bytes 1KiB");
+        },
+        alerts: {
+          ImprintTenantNearlyFull: (now) => max(now("tenant_bytes")) / max(now("tenant_max_bytes")) >= 0.8,
+          ImprintTenantFull: equals("tenant_full", 1),
+          ImprintQuarantineHasMessages: above('findings{code="quarantine-kept"'),
+        },
+        verdict: "Unhealthy",
+        findings: [/^Tenant "open" is full/, /^Node 1's quarantine has/],
       },
     ],
   },

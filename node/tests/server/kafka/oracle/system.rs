@@ -56,6 +56,7 @@ impl System {
                 file.path().to_str().expect("UTF-8"),
             ),
             ("balance.leaders", "false"),
+            ("topics.raise_two_replicas", "false"),
         ];
         // An election on a busy machine would be a leader change that Kafka does not have.
         let broker = Broker::start_configured(nodes, &settings, |config| {

@@ -139,7 +139,7 @@ test("a topic is created and messages are produced only after a confirmation, an
 });
 
 test("a tombstone goes to the partition that the topic's producers chose for its key", async (page) => {
-    await cluster.run("topic create java -p 6 --set cleanup_policy=compact");
+  await cluster.run("topic create java -p 6 --set cleanup_policy=compact");
   await cluster.run("produce java -K : --partitioner murmur2", Array.from({ length: 30 }, (_, key) => `key${key}:v`).join("\n"));
   await open(page, "topics/java");
   await press(page, "Produce message");

@@ -53,7 +53,12 @@ export async function overview(page) {
   );
   // Each line ends with its code.
   const texts = (/** @type {string[]} */ lines) => lines.map((line) => line.replace(/ [a-z-]+$/, ""));
-  return { verdict: verdict.join(), problems: texts(problems), warnings: texts(warnings), more: Number(more.join().match(/\d+/)?.[0] ?? 0) };
+  return {
+    verdict: verdict.join(),
+    problems: texts(problems),
+    warnings: texts(warnings),
+    more: Number(more.join().match(/\d+/)?.[0] ?? 0),
+  };
 }
 
 /**

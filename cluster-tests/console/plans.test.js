@@ -114,7 +114,7 @@ test("a change of settings deletes by no other limit than was shown", async (pag
       .toString("hex")
       .replace(/.{1000}/g, "$&\n"),
   );
-  await confirmIsRefused(page, "a risk has come up");
+  await confirmIsRefused(page, "the risks of the change have changed");
   assert.equal(await stored("limited"), 210);
 });
 

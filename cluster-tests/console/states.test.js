@@ -105,7 +105,7 @@ const CLUSTERS = [
         verdict: "Unhealthy",
         findings: [/^Node 3 is down/, /^Partition lonely\/0 has no leader/],
       },
-            {
+      {
         name: "an erasure has waited for that node for 30 s",
         reach: () => setTimeout(15_000),
         alerts: { ImprintErasureStuck: above('findings{code="erasure-stuck"') },

@@ -350,7 +350,7 @@ fn health_names_a_key_that_an_unwritable_dead_letter_blocks() {
     let live = with_messages("");
     live.pipe("produce t -K :", "k:1\nk:2\n");
     live.ok("group configure q --order key --dead-letter dead");
-    live.ok("topic delete dead -y");
+    live.ok("topic delete dead -y --ignore loses-dead-letters");
     live.shell("imprint consume t --queue q -n 1 --exec 'exit 65'");
     let warning =
         "queue \"q\": in partition 0, dead letters cannot be written, and block their keys";

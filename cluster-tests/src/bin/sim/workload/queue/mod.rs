@@ -137,8 +137,9 @@ pub async fn set_up(actor: Actor, settings: Settings) {
         violated!(Liveness, "a healthy cluster configures no queue: {error}");
     }
     // It had to exist to be named.
+    let admin = actor.client.accepting(&["loses-dead-letters"]).admin();
     if settings.dead_letters_after.is_some()
-        && let Err(error) = actor.client.admin().delete_topic(DEAD_LETTERS).await
+        && let Err(error) = admin.delete_topic(DEAD_LETTERS).await
     {
         violated!(Liveness, "a healthy cluster deletes no topic: {error}");
     }

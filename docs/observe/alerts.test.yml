@@ -352,9 +352,9 @@ tests:
       - alertname: ImprintConsumerGroupLagging
         eval_time: 30m
         exp_alerts:
-          - exp_labels: {severity: warning, job: imprint, group: g, topic: t}
+          - exp_labels: {severity: warning, job: imprint, group: g}
             exp_annotations:
-              summary: "Group g is over ten minutes behind in t."
+              summary: "Group g is over ten minutes behind."
               runbook_url: docs/monitoring.md#client-alerts
       - {alertname: ImprintConsumerGroupLagging, eval_time: 31m}
 

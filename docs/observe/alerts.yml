@@ -182,7 +182,7 @@ groups:
 
       - alert: ImprintConsumerGroupLagging
         expr: >-
-          max by (job, group, topic) (
+          max by (job, group) (
           imprint_group_lag_seconds unless on (job, group) (
           min by (job, group) (imprint_group_idle_seconds) >= 300
           unless count_over_time((min by (job, group) (imprint_group_idle_seconds) < 300)[1d:5m]) >= 3)
@@ -190,7 +190,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Group {{ $labels.group }} is over ten minutes behind in {{ $labels.topic }}."
+          summary: "Group {{ $labels.group }} is over ten minutes behind."
           runbook_url: docs/monitoring.md#client-alerts
 
       - alert: ImprintQueueStalled

@@ -318,6 +318,11 @@ async fn the_rules_and_the_dashboard_work_on_a_real_scrape() {
         .await;
     cluster.issue(&["--node", "1", "--valid-for", "1d"]);
     prometheus.wait_alerts(&["CertificateExpiring"]).await;
+    // Findings have no series before the first one.
+    let quarantine = cluster.node(1).data_dir.join("quarantine");
+    fs::create_dir_all(&quarantine).expect("a directory of ours");
+    fs::write(quarantine.join("1-in-doubt-1"), "entries").expect("written");
+    prometheus.wait_alerts(&["QuarantineHasMessages"]).await;
     prometheus.check_rules().await;
     prometheus.check_dashboard().await;
     load.finish().await;

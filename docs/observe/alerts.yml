@@ -185,8 +185,7 @@ groups:
           max by (job, group) (
           imprint_group_lag_seconds unless on (job, group) (
           min by (job, group) (imprint_group_idle_seconds) >= 300
-          unless count_over_time((min by (job, group) (imprint_group_idle_seconds) < 300)[1d:5m]) >= 3)
-          and imprint_group_lag_seconds) > 600
+          unless count_over_time((min by (job, group) (imprint_group_idle_seconds) < 300)[1d:5m]) >= 3)) > 600
         for: 10m
         labels: {severity: warning}
         annotations:

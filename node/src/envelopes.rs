@@ -64,6 +64,8 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<imprint_node_state::controller::former_replication::FormerReplication>(),
         Kind::of::<imprint_node_state::controller::default_replication::FactorOrigins>(),
         Kind::of::<imprint_node_state::controller::deleted_users::DeletedUsers>(),
+        Kind::of::<imprint_node_state::controller::judged::Premise>(),
+        Kind::of::<imprint_node_state::controller::judged::Judged>(),
         Kind::of::<imprint_node_state::controller::erasures::Erasures>(),
         Kind::of::<imprint_node_state::controller::erasures::ErasureRecord>(),
         Kind::of::<imprint_node_state::controller::erasures::BeginErasure>(),

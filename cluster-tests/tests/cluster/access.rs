@@ -160,6 +160,10 @@ async fn each_credential_works_until_revoked_and_no_secret_is_logged_or_stored()
         4,
         "node 3 has not confirmed",
     );
+    for _also_a_repeat in 0..2 {
+        let deny = "acl deny * read --topic secrets";
+        run(&cluster, ADMIN, deny, 4, "node 3 has not confirmed");
+    }
     std::fs::write(cluster.dir().join("users.yaml"), "users: [{name: app}]").unwrap();
     run(
         &cluster,

@@ -11,7 +11,7 @@ use imprint_node_state::controller::{
     ControllerState,
     configs::{
         ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DELAY_START_KEY, Definition, GROUP,
-        SHARE_BACKOFF, SHARE_DELAY, SHARE_EXHAUSTED, delay_start_us,
+        OPEN_LETTERS_KEY, SHARE_BACKOFF, SHARE_DELAY, SHARE_EXHAUSTED, delay_start_us,
     },
     settings::Settings,
 };
@@ -108,6 +108,11 @@ impl Arrival<'_> {
         {
             edits.insert(DELAY_START_KEY.to_owned(), Some(start_us.to_string()));
         }
+        if new.contains_key(DEAD_LETTER_TOPIC.name) || new.contains_key(DEAD_LETTER_COPIES.name) {
+            // Only the consent that the original had.
+            let consent = self.settings.get(OPEN_LETTERS_KEY).cloned();
+            edits.insert(OPEN_LETTERS_KEY.to_owned(), consent);
+        }
         edits.extend(new.into_iter().map(|(name, value)| (name, Some(value))));
         Carried { edits, omissions }
     }
@@ -179,6 +184,7 @@ pub(crate) fn decode(exported: &Bytes) -> Result<BTreeMap<String, Settings>, Fai
 }
 
 pub(crate) fn remove_dead_letters(settings: &mut Settings) {
+    settings.remove(OPEN_LETTERS_KEY);
     for config in [&DEAD_LETTER_TOPIC, &DEAD_LETTER_COPIES] {
         settings.remove(config.name);
         settings.remove(&config.director_key());

@@ -12,6 +12,7 @@ use imprint_node_base::{
 use imprint_node_state::controller::{
     ControllerState, TopicRecord,
     configs::{DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, Definition, GROUP, directs},
+    judged::Premise,
     settings::Settings,
 };
 use imprint_proto::v1;
@@ -113,19 +114,16 @@ impl<'a> Difference<'a> {
         all
     }
 
-    /// Whether all that the checks have read of `before` is the same in `now`.
-    pub fn holds_in(&self, now: &ControllerState) -> bool {
-        let (old, new) = (&self.before.sections, &now.sections);
-        let is_same = |(old, _): &(&Arc<TopicRecord>, _)| {
-            now.topics.get(&old.name).is_some_and(|new| {
-                (old.topic_id, &old.settings, old.partitions.len())
-                    == (new.topic_id, &new.settings, new.partitions.len())
-            })
+    /// All that the checks read of `before`.
+    pub fn read_by_checks(&self) -> Premise {
+        let has_groups = !self.groups().is_empty();
+        let parts = Premise {
+            topics: Vec::from_iter(self.topics.iter().map(|(old, _)| old.name.clone())),
+            has_users: has_groups || self.users().is_some(),
+            has_groups: has_groups || !self.topics.is_empty(),
+            digest: 0,
         };
-        self.topics.iter().all(is_same)
-            && Arc::ptr_eq(&old.users, &new.users)
-            && Arc::ptr_eq(&old.configs, &new.configs)
-            && Arc::ptr_eq(&old.cluster_settings, &new.cluster_settings)
+        parts.taken_from(self.before)
     }
 
     /// A digest of what the change replaces.

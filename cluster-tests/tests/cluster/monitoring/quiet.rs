@@ -10,8 +10,8 @@ fn rules(speed: u64) -> String {
     let mut rules = read("observe/alerts.yml");
     for (shipped, hurried) in [
         (
-            "lag_seconds) > 600\n        for: 10m",
-            "lag_seconds) > N\n        for: Ns",
+            ">= 3)) > 600\n        for: 10m",
+            ">= 3)) > N\n        for: Ns",
         ),
         (
             "due_messages) == 0\n        for: 10m",
@@ -91,10 +91,16 @@ async fn only_the_stuck_consumer_fires(speed: u64) {
         max_handling: Duration::from_secs(3600),
         ..GroupOptions::default()
     };
-    let member = cluster.client();
-    let member = member.group_consumer("assigned", &["uncommitted"], options);
-    let mut member = member.await.unwrap();
-    let _unacknowledged = member.next().await.unwrap();
+    // A group without members would count as abandoned.
+    let (client, mut members) = (cluster.client(), Vec::new());
+    for (group, topic) in [("assigned", "uncommitted"), ("stuck", "waiting")] {
+        let member = client
+            .group_consumer(group, &[topic], options.clone())
+            .await;
+        let mut member = member.unwrap();
+        let unacknowledged = member.next().await.unwrap();
+        members.push((member, unacknowledged));
+    }
     let prometheus = Prometheus::start(&cluster, rules(speed)).await;
     for node in 1..=3 {
         ok(&cluster, &format!("member can-stop {node} --wait"));

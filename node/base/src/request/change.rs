@@ -64,8 +64,8 @@ pub struct Outcome {
 #[derive(Debug, Default)]
 pub struct Change {
     accepted: Vec<Code>,
-    /// The digests of the risks that a review has shown.
-    reviewed: Option<Vec<u64>>,
+    /// The findings that a review has shown.
+    reviewed: Option<Vec<Finding>>,
     /// `None` unless the call is judged.
     outcome: Option<Mutex<Outcome>>,
 }
@@ -93,8 +93,8 @@ impl CallContext {
     }
 
     /// The same for the risks that a review has shown. They take the place of what a request accepts by itself.
-    pub fn as_reviewed(&self, digests: Vec<u64>) -> Self {
-        self.changed(|change| change.reviewed = Some(digests))
+    pub fn as_reviewed(&self, shown: Vec<Finding>) -> Self {
+        self.changed(|change| change.reviewed = Some(shown))
     }
 
     /// The context in which a request is judged, which accepts `codes` by its name or by its flags.
@@ -126,6 +126,15 @@ impl CallContext {
                 .is_some_and(|it| it.accepted.contains(&code))
     }
 
+    /// Whether the caller has accepted some risk with this code, by the code or in a review.
+    pub fn has_consented_to(&self, code: Code) -> bool {
+        let mut shown = self
+            .change
+            .iter()
+            .flat_map(|it| it.reviewed.iter().flatten());
+        self.accepts(code) || shown.any(|one| code.is_of(one))
+    }
+
     pub fn accepts_risk(&self, risk: &Finding) -> bool {
         Code::named(&risk.code).is_some_and(|code| self.accepts(code))
     }
@@ -144,7 +153,8 @@ impl CallContext {
     pub fn settle(&self, verdict: Verdict) -> Result<(), Failure> {
         let reviewed = self.change.as_ref().and_then(|it| it.reviewed.as_ref());
         let open = Vec::from_iter(verdict.risks().filter(|risk| {
-            !reviewed.is_some_and(|shown| shown.contains(&risk.digest)) && !self.accepts_risk(risk)
+            !reviewed.is_some_and(|shown| shown.iter().any(|one| one.digest == risk.digest))
+                && !self.accepts_risk(risk)
         }));
         let what = Vec::from_iter(open.iter().map(|risk| risk.text.as_str())).join(", and ");
         let result = match (open.first(), reviewed) {

@@ -156,6 +156,8 @@ features! {
     TENANTS = "tenants", 9, always, "the topics with a prefix can have limits and defaults";
     /// Checkpoints write `producers.recent`, which an earlier binary's repair would not remove.
     RECENT_PRODUCERS = "recent-producers", 9, always, "a start after a crash reads only the last moments of each partition";
+    /// A judged command carries a digest of what its checks have read.
+    JUDGED_COMMANDS = "judged-commands", 10, always, "two changes at the same time cannot together do what neither was allowed to";
 }
 
 /// The feature of that name.
@@ -185,7 +187,10 @@ mod tests {
     #[test]
     fn a_released_version_gains_no_feature() {
         let count = |version| FEATURES.iter().filter(|one| one.since == version).count();
-        assert_eq!([2, 3, 4, 5, 6, 7, 8].map(count), [4, 8, 16, 8, 5, 6, 1]);
+        assert_eq!(
+            [2, 3, 4, 5, 6, 7, 8, 9].map(count),
+            [4, 8, 16, 8, 5, 6, 1, 15]
+        );
     }
 
     /// With UPDATE_DOCS set, the table is written instead of compared. Its last column is written by hand.

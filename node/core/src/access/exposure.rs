@@ -5,7 +5,7 @@ use crate::guards::Guard;
 use imprint_node_base::{
     access::{
         ANONYMOUS, Resource, Right,
-        bindings::{Binding, Requester, Verdict, WILDCARD},
+        bindings::{Binding, Requester, Verdict, WILDCARD, pattern_covers},
         policy::Policy,
         users::{Users, is_sso},
     },
@@ -147,6 +147,19 @@ impl Access {
             }
             .verdict(right, resource)
                 == Verdict::Allowed
+    }
+
+    /// Dead letters often have their own readers, so only a denial of their source counts.
+    pub(crate) fn opened_letters(
+        &self,
+        users: &Users,
+        (source, target): (&str, &str),
+        context: &CallContext,
+    ) -> Option<Finding> {
+        let mut bindings = users.bindings.sorted.iter();
+        let is_denied =
+            bindings.any(|one| one.deny && pattern_covers(&one.name, one.prefix, source));
+        is_denied.then(|| self.opened_copy(users, (source, target), &[Verdict::Denied], context))?
     }
 
     /// A risk if someone can read `copy` whose verdict on `original` is one of `lacked`.

@@ -24,12 +24,12 @@ use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use imprint_node_base::{
     access::{Resource, Right},
-    change::{Verdict, stale},
+    change::Verdict,
     failure::Failure,
     finding::Code,
     request::CallContext,
 };
-use imprint_node_state::controller::ControllerState;
+use imprint_node_state::controller::{ControllerState, judged::Premise};
 use std::time::Duration;
 use tokio::time::timeout_at;
 
@@ -87,7 +87,11 @@ pub(crate) async fn dry_run(
 
 #[async_trait]
 impl Judge for Core {
-    async fn judge(&self, command: &Bytes, context: &CallContext) -> Result<Verdict, Failure> {
+    async fn judge(
+        &self,
+        command: &Bytes,
+        context: &CallContext,
+    ) -> Result<(Verdict, Premise), Failure> {
         // Against an outdated state, a lower limit can look like a higher one.
         if context.accepts(Code::DeletesTopic) || context.accepts(Code::DeletesMessages) {
             let brief = context.within(CAUGHT_UP_WITHIN.min(context.left() / 8));
@@ -95,17 +99,9 @@ impl Judge for Core {
         } else {
             self.router.current_state(context).await?;
         }
-        // The checks can take seconds, in which another change may come first.
-        loop {
-            let before = self.node.controller();
-            let after = before.after(command);
-            let verdict = judge(self, (&before, &after), context).await;
-            if Difference::new(&before, &after).holds_in(&self.node.controller()) {
-                return Ok(verdict);
-            }
-            if context.left().is_zero() {
-                return Err(stale("what this rests on has kept changing"));
-            }
-        }
+        let before = self.node.controller();
+        let after = before.after(command);
+        let verdict = judge(self, (&before, &after), context).await;
+        Ok((verdict, Difference::new(&before, &after).read_by_checks()))
     }
 }

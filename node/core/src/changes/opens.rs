@@ -124,7 +124,7 @@ fn reused_names(case: &Case<'_>, old: &Users, new: &Users) -> Vec<Finding> {
     names.map(finding).collect()
 }
 
-/// Dead letters often have their own readers, so only a denial of their source counts.
+/// For the topics that the queue is known to read. Each letter is checked again when it is written.
 async fn of_dead_letters(case: &Case<'_>, queue: &str) -> Vec<Finding> {
     fn copied_to<'a>(state: &'a ControllerState, queue: &str) -> Option<&'a str> {
         let copies = queue_configs(state, queue).remove(DEAD_LETTER_COPIES.name);
@@ -149,50 +149,15 @@ async fn of_dead_letters(case: &Case<'_>, queue: &str) -> Vec<Finding> {
         sources = &sources - &named(before);
     } else {
         let as_node = CallContext::node(case.context.left() / 2);
-        let Ok(begun) = case
-            .core
-            .queues
+        let queues = &case.core.queues;
+        let begun = queues
             .describe_queues(queue, QueueDetail::State, &as_node)
-            .await
-        else {
-            let text = format!(
-                "it is unknown which topics queue {queue:?} reads, and so who could read their messages in topic {target:?}"
-            );
-            return vec![Code::OpensCopy.about_topic(target, text)];
-        };
-        sources.extend(begun.into_iter().map(|one| one.topic));
+            .await;
+        sources.extend(begun.into_iter().flatten().map(|one| one.topic));
     }
     let access = &case.core.node.access;
-    let opened = |source: &String| {
-        access.opened_copy(users, (source, target), &[Verdict::Denied], case.context)
-    };
-    if !sources.is_empty() || copied_to(before, queue) == Some(target) {
-        return sources.iter().filter_map(opened).collect();
-    }
-    // Its workers may come to read any topic.
-    let denials = users
-        .bindings
-        .sorted
-        .iter()
-        .filter(|one| one.deny && one.to_wire().resource() == BindingResource::Topic);
-    let denied = denials.filter_map(|one| {
-        let mut topics = after
-            .topics
-            .values()
-            .filter(|topic| !topic.is_internal() && topic.name != target);
-        topics
-            .find(|topic| pattern_covers(&one.name, one.prefix, &topic.name))
-            .map(|topic| &topic.name)
-    });
-    let found = btree::set(denied).into_iter().find_map(opened);
-    Vec::from_iter(found.map(|one| Finding {
-        text: format!("queue {queue:?} may read any topic, but {}", one.text),
-        remedy: format!(
-            "pass --ignore {}, or name the queue's topics with --topics",
-            one.code
-        ),
-        ..one
-    }))
+    let opened = |source: &String| access.opened_letters(users, (source, target), case.context);
+    sources.iter().filter_map(opened).collect()
 }
 
 fn of_settings(case: &Case<'_>) -> Vec<Finding> {

@@ -13,7 +13,8 @@ use imprint_node_base::{
     version::VOLUME_REPLACEMENT,
 };
 use imprint_node_state::controller::{
-    Command, ControllerState, ReplaceVolume, Verdict, mutation::StoredMutation, version_step,
+    Command, ControllerState, ReplaceVolume, Verdict, judged::Judged, mutation::StoredMutation,
+    version_step,
 };
 use imprint_proto::{ids::NodeId, v1};
 
@@ -84,7 +85,9 @@ impl Control {
         let state = self.node.controller();
         if let Some(mutation) = StoredMutation::decode(command) {
             return match state.versions.is_on(mutation.feature()) {
-                true => Ok(()),
+                true => {
+                    Judged::command_in(command).map_or(Ok(()), |inner| self.check_command(&inner))
+                }
                 false => Err(self.feature_inactive(mutation.feature())),
             };
         }

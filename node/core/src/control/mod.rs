@@ -1,9 +1,13 @@
 //! Commands to the controller, from any node.
 
 mod features;
+mod judging;
 mod member;
 mod placement;
 mod pruning;
+
+use futures_util::FutureExt;
+pub(crate) use judging::Judge;
 
 use super::{
     CONTROLLER, CoreParts,
@@ -15,9 +19,9 @@ use super::{
         leader::{Effect, LEFT_OUT_TIMEOUT, confirm_leader, pause_to_repeat, propose_failure},
     },
 };
-use async_trait::async_trait;
+
 use bytes::Bytes;
-use imprint_node_base::change;
+
 use imprint_node_base::{
     failure::{Failure, Reason, Subreason},
     request::CallContext,
@@ -38,16 +42,6 @@ use std::{
 
 const REPORTED_WITHIN: Duration = Duration::from_secs(2);
 
-/// Says what a command would do. It needs the services above this part.
-#[async_trait]
-pub(crate) trait Judge: Send + Sync {
-    async fn judge(
-        &self,
-        command: &Bytes,
-        context: &CallContext,
-    ) -> Result<change::Verdict, Failure>;
-}
-
 /// The client of the controller: proposes its commands and gates features.
 pub struct Control {
     pub(super) node: Arc<LocalNode>,
@@ -56,6 +50,8 @@ pub struct Control {
     versions: Arc<VersionBoard>,
     founders: usize,
     judge: OnceLock<Weak<dyn Judge>>,
+    /// Changes that another has overtaken try again in turns, so that many at once do not keep overtaking each other.
+    overtaken: tokio::sync::Mutex<()>,
 }
 
 impl Control {
@@ -67,31 +63,8 @@ impl Control {
             versions: Arc::clone(&parts.versions),
             founders: parts.founders,
             judge: OnceLock::new(),
+            overtaken: Default::default(),
         })
-    }
-
-    pub(super) fn set_judge(&self, judge: Weak<dyn Judge>) {
-        self.judge.get_or_init(|| judge);
-    }
-
-    /// Every command of a call that is judged passes this before it is proposed.
-    async fn settle(
-        &self,
-        command: &Bytes,
-        dry_run: bool,
-        context: &CallContext,
-    ) -> Result<(), Failure> {
-        if !context.is_judged() {
-            return Ok(());
-        }
-        let judge = self.judge.get().and_then(Weak::upgrade);
-        let judge =
-            judge.ok_or_else(|| Failure::new(Reason::NotReady, "the node is shutting down"))?;
-        let mut verdict = judge.judge(command, context).await?;
-        if dry_run {
-            verdict.edits.clear();
-        }
-        context.settle(verdict)
     }
 
     /// Where replicas go depends on the nodes that are there, so the first topic waits for all.
@@ -154,9 +127,8 @@ impl Control {
         command: &Command,
         context: &CallContext,
     ) -> Result<Answer, Failure> {
-        let command = command.encode();
-        self.settle(&command, false, context).await?;
-        let answer = self.propose(command, context).await?;
+        let propose = |command| self.propose(command, context).boxed();
+        let answer = self.submit(command.encode(), &propose, context).await?;
         Answer::decode(answer).map_err(Failure::outcome_unknown)
     }
 
@@ -181,7 +153,7 @@ impl Control {
             return self.mutate(mutation, context).await;
         }
         Box::pin(self.need_feature(M::FEATURE, context)).await?;
-        self.settle(&mutation.to_command(), true, context).await?;
+        self.preview(&mutation.to_command(), context).await?;
         let mut state = ControllerState::clone(&self.node.controller());
         self.down_nodes().apply(&mut state)?;
         mutation.apply(&mut state)
@@ -195,8 +167,8 @@ impl Control {
     ) -> Result<Bytes, Failure> {
         self.node.check_formed()?;
         self.need_feature(feature, context).await?;
-        self.settle(&command, false, context).await?;
-        let result = self.propose_until_known(command, context).await?;
+        let propose = |command| self.propose_until_known(command, context).boxed();
+        let result = self.submit(command, &propose, context).await?;
         let reply = ForwardReply::decode(result)
             .map_err(Failure::outcome_unknown)?
             .0?;
@@ -221,12 +193,12 @@ impl Control {
         command: &Command,
         context: &CallContext,
     ) -> Result<Answer, Failure> {
-        let bytes = command.encode();
-        // A new topic holds nothing to lose or expose.
-        if !matches!(command, Command::CreateTopic(_)) {
-            self.settle(&bytes, false, context).await?;
-        }
-        let answer = self.propose_until_known(bytes, context).await?;
+        let propose = |command| self.propose_until_known(command, context).boxed();
+        let answer = match command {
+            // A new topic holds nothing to lose or expose.
+            Command::CreateTopic(_) => propose(command.encode()).await?,
+            _ => self.submit(command.encode(), &propose, context).await?,
+        };
         Answer::decode(answer).map_err(Failure::outcome_unknown)
     }
 

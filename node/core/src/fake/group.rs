@@ -315,6 +315,8 @@ impl Replica for FakeReplica {
         expected_offset: Option<u64>,
         _deadline: Instant,
     ) -> Result<Proposed, ProposeError> {
+        // As in a real log, another proposal can come first.
+        tokio::task::yield_now().await;
         self.place(batch, expected_offset)
     }
 

@@ -133,15 +133,10 @@ impl Mirrors {
             let synced =
                 tokio::time::timeout(context.left() / 2, self.sync(&name, &survey, at_us)).await;
             let state = self.node.controller();
-            for problem in synced.unwrap_or_default().problems {
-                let is_about = |topic: &&mut v1::PlannedMirror| {
-                    !state.topics.contains_key(&topic.name)
-                        && problem.contains(&format!("{:?}", topic.name))
-                };
-                plan.topics
-                    .iter_mut()
-                    .filter(is_about)
-                    .for_each(|topic| topic.notes.push(problem.clone()));
+            let mut problems = synced.unwrap_or_default().problems;
+            problems.retain(|topic, _| !state.topics.contains_key(topic));
+            for topic in &mut plan.topics {
+                topic.notes.extend(problems.remove(&topic.name));
             }
         }
         Ok(plan)

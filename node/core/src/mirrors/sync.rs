@@ -36,8 +36,8 @@ pub(super) type OffsetRanges = Vec<Range<u64>>;
 
 #[derive(Default)]
 pub(super) struct Synced {
-    /// Why topics could not be created or updated.
-    pub problems: Vec<String>,
+    /// By topic, why it could not be created or updated.
+    pub problems: BTreeMap<String, String>,
     /// By topic id, the changes of settings that were left out because they could delete records.
     pub withheld: BTreeMap<u64, Settings>,
 }
@@ -339,7 +339,7 @@ impl Mirrors {
         let missing = names.iter().filter(is_missing).map(|name| {
             format!("the source does not show topic {name:?}, and a link that has switched copies no topic by itself: add it again once it is there")
         });
-        let mut problems = synced.problems.into_iter().chain(missing);
+        let mut problems = synced.problems.into_values().chain(missing);
         problems
             .next()
             .map_or(Ok(()), |problem| Err(refused(problem)))
@@ -374,10 +374,13 @@ impl Mirrors {
         for (name, topic) in &survey.topics {
             let sync = self.sync_topic(link, survey, (name, topic), at_us, &mut synced.withheld);
             if let Err(failure) = sync.await {
-                synced.problems.push(format!(
-                    "topic {name:?} can't follow the source: {}",
-                    failure.message
-                ));
+                synced.problems.insert(
+                    name.clone(),
+                    format!(
+                        "topic {name:?} can't follow the source: {}",
+                        failure.message
+                    ),
+                );
                 if failure.is_safe_to_retry() {
                     break;
                 }

@@ -1,7 +1,7 @@
 //! Writes rejected and exhausted messages to their group's dead-letter topic, with the headers of KIP-1191.
 //!
 //! An offset is done only after its dead letter is committed. So a crash can repeat a dead letter, and a topic that is missing or
-//! refuses the write holds up the queue. So does a missing right of the user who directed the letters: see `directors`. A letter is
+//! refuses the write holds up the queue. So do a missing right of the user who directed the letters, and a denial: see `directors`. A letter is
 //! never cut, so one that is too large for the topic waits too.
 
 use super::{
@@ -131,11 +131,12 @@ impl Queues {
             .await?;
         configs.check_topic(&queue.topic)?;
         check_takes_dead_letters(&target.topic)?;
-        self.node.check_directors(
-            &state.sections.configs.groups[group],
-            Some(&queue.topic),
-            &topic,
-        )?;
+        let own = &state.sections.configs.groups[group];
+        self.node.check_directors(own, Some(&queue.topic), &topic)?;
+        if configs.dead_letter_copies {
+            self.node
+                .check_not_opened((group, own), &queue.topic, &topic)?;
+        }
         let pending = queue.ranges().filter(|(_, span)| span.is_dead_letter());
         let pending = pending.flat_map(|(offsets, span)| offsets.map(|offset| (offset, *span)));
         let mut pending = Vec::from_iter(pending.take(MAX_LETTERS));

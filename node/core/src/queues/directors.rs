@@ -1,7 +1,8 @@
 //! Whose rights stand behind a queue's dead letters.
 //!
 //! Dead letters copy messages from one topic to another, long after someone asked for that. So the configs that direct them record
-//! who set them, and each copy needs that user's rights at that moment.
+//! who set them, and each copy needs that user's rights at that moment. Nor may a copy get round a denial of its topic, unless that user has
+//! accepted it.
 
 use super::{QueueDetail, Queues};
 use crate::{access::Rule, carried::Carried, local::LocalNode};
@@ -10,15 +11,16 @@ use imprint_node_base::{
     access::{Principal, Resource, Right},
     failure::{Failure, Subreason},
     request::CallContext,
+    support::suggest::suggest,
 };
 use imprint_node_state::{
     controller::configs::{
-        ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, Definition, SHARE_DELAY, directors,
-        directs, directs_dead_letters, record_delay_start,
+        ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, Definition, OPEN_LETTERS_KEY,
+        SHARE_DELAY, directors, directs, directs_dead_letters, record_delay_start,
     },
     queues::SetOrder,
 };
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 /// Queues that one warning names.
 const MAX_NAMED: usize = 20;
@@ -87,6 +89,31 @@ impl LocalNode {
         Ok(())
     }
 
+    /// Refuses to copy a message of `source` to where a user who is denied that topic can read it. `configs` are the group's.
+    pub(super) fn check_not_opened(
+        &self,
+        (group, configs): (&str, &BTreeMap<String, String>),
+        source: &str,
+        target: &str,
+    ) -> Result<(), Failure> {
+        let (users, context) = (self.access.users(), CallContext::node(Duration::ZERO));
+        if configs.get(OPEN_LETTERS_KEY).is_some_and(|it| it == target)
+            || self
+                .access
+                .opened_letters(&users, (source, target), &context)
+                .is_none()
+        {
+            return Ok(());
+        }
+        let accept = suggest("group configure")
+            .arg(group)
+            .flag("--dead-letter", target)
+            .flag("--ignore", Code::OpensCopy.name());
+        Err(Subreason::ConfirmationRequired.failure(format!(
+            "a user who is denied topic {source:?} could read its messages in topic {target:?}; deny them that too, or run `{accept}`"
+        )))
+    }
+
     /// Refuses to delete a user without whose rights a queue could write no dead letters.
     pub(crate) fn check_directs_nothing(&self, user: &str) -> Result<(), Failure> {
         let state = self.controller();
@@ -151,7 +178,7 @@ impl Queues {
         change.groups.retain(|_, edits| !edits.is_empty());
         match change.groups.is_empty() {
             true => Ok(()),
-            // The switch or the restore has its own findings about who reads its topics.
+            // A letter that would get round a denial waits instead.
             false => {
                 Box::pin(self.change_configs(change, &context.accepting([Code::OpensCopy]))).await
             }
@@ -193,6 +220,7 @@ impl Queues {
             let state = self.node.controller();
             let stored = state.sections.configs.groups.get(group);
             record_delay_start(edits, stored, self.clock.now_micros());
+            record_consent(edits, stored, context);
             for config in [&DEAD_LETTER_TOPIC, &DEAD_LETTER_COPIES] {
                 let (Some(value), key) = (edits.get(config.name), config.director_key()) else {
                     continue;
@@ -206,6 +234,22 @@ impl Queues {
             }
         }
         Ok(())
+    }
+}
+
+/// Keeps the caller's consent to `opens-copy` for as long as the dead-letter topic stays.
+fn record_consent(
+    edits: &mut BTreeMap<String, Option<String>>,
+    stored: Option<&BTreeMap<String, String>>,
+    context: &CallContext,
+) {
+    let before = stored.and_then(|own| own.get(DEAD_LETTER_TOPIC.name));
+    let edited = edits.get(DEAD_LETTER_TOPIC.name);
+    let after = edited.map_or(before, Option::as_ref).cloned();
+    let consents = directs_dead_letters(edits) && context.has_consented_to(Code::OpensCopy);
+    if consents || after.as_ref() != before {
+        let topic = after.filter(|name| consents && directs(Some(name)));
+        edits.entry(OPEN_LETTERS_KEY.to_owned()).or_insert(topic);
     }
 }
 

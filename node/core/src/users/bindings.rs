@@ -26,8 +26,10 @@ impl UserAdmin {
     ) -> Result<v1::CreateBindingsResponse, Failure> {
         let add = parse_bindings(&request.bindings)?;
         self.check_not_denied_by(add.clone(), context)?;
-        let remove = BTreeSet::new();
+        let (denies, remove) = (add.iter().any(|one| one.deny), BTreeSet::new());
         self.change(ChangeBindings { add, remove }, context).await?;
+        // Also if the denial was there already.
+        context.outcome(|outcome| outcome.verdict.closes |= denies);
         Ok(v1::CreateBindingsResponse {})
     }
 
@@ -60,6 +62,9 @@ impl UserAdmin {
         let removed = self
             .remove_bindings(parse_bindings(&request.bindings)?, context)
             .await?;
+        if removed.is_empty() && request.bindings.iter().any(|one| !one.deny) {
+            self.confirm_revoked(context).await;
+        }
         let deleted = removed.iter().map(Binding::to_wire).collect();
         Ok(v1::DeleteBindingsResponse { deleted })
     }

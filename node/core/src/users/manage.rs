@@ -306,6 +306,9 @@ impl UserAdmin {
         if !bindings.is_empty() {
             self.remove_bindings(bindings, context).await?;
         }
+        if deleted.is_empty() {
+            self.confirm_revoked(context).await;
+        }
         Ok(v1::DeleteAclsResponse { deleted })
     }
 
@@ -371,9 +374,21 @@ impl UserAdmin {
             self.node.access.check_not_superseded(client)?;
         }
         self.control.mutate(mutation, context).await?;
+        self.note_unconfirmed(context).await;
+        Ok(())
+    }
+
+    async fn note_unconfirmed(&self, context: &CallContext) {
         let unconfirmed = Box::pin(self.wait_applied_everywhere(context)).await;
         context.outcome(|outcome| outcome.unconfirmed = unconfirmed);
-        Ok(())
+    }
+
+    /// For a revocation that finds nothing. It may be the repeat of one that a node has not confirmed.
+    pub(super) async fn confirm_revoked(&self, context: &CallContext) {
+        if self.node.access.is_required() {
+            context.outcome(|outcome| outcome.verdict.closes = true);
+            self.note_unconfirmed(context).await;
+        }
     }
 
     /// Whether [`UserAdmin::change_users`] would succeed for a caller who has its right.

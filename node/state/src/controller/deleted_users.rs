@@ -23,7 +23,7 @@ impl ControllerState {
         names.any(|deleted| deleted == name)
     }
 
-    /// Called after each command that has changed users, with those from before it.
+    /// Called after each command that has changed users, with those from before it. A second call changes nothing.
     pub(super) fn note_deleted_users(&mut self, before: &Users) {
         let users = &self.sections.users;
         if !self.versions.is_on(DELETED_USERS) {
@@ -31,7 +31,7 @@ impl ControllerState {
         }
         let names = &mut Arc::make_mut(&mut self.sections.deleted_users).names;
         let is_gone = |name: &String| !users.by_name.contains_key(name);
-        names.retain(is_gone);
+        names.retain(|name| is_gone(name) && !before.by_name.contains_key(name));
         names.extend(before.by_name.keys().filter(|name| is_gone(name)).cloned());
         names.drain(..names.len().saturating_sub(MAX_NAMES));
     }

@@ -5,8 +5,7 @@
 //! on this node.
 
 use super::{
-    command::{Answer, Command, Verdict},
-    mutation::StoredMutation,
+    command::{Answer, Verdict},
     records::StateRecord,
     state::ControllerState,
 };
@@ -51,25 +50,17 @@ impl ControllerMachine {
     pub fn apply_batch(&mut self, batch: &StampedBatch) -> Bytes {
         let mut answer = Answer::refused(Verdict::Unknown, "the batch holds no command").encode();
         for frame in batch.frames() {
-            let command = Bytes::copy_from_slice(frame.payload);
-            answer = match StoredMutation::decode(&command) {
-                Some(mutation) => mutation.apply(&mut self.state),
-                None => self.apply_command(command).encode(),
-            };
+            answer = self
+                .state
+                .apply_encoded(Bytes::copy_from_slice(frame.payload));
         }
         self.publish();
         answer
     }
 
-    pub(super) fn apply_command(&mut self, payload: Bytes) -> Answer {
-        match Command::decode(payload) {
-            Ok(command) => self.state.apply(command),
-            // Every node that can't read it refuses it alike; nothing is changed.
-            Err(error) => {
-                tracing::error!(%error, "the controller's log holds a command that this binary can't read");
-                Answer::refused(Verdict::Unknown, error.to_string())
-            }
-        }
+    #[cfg(test)]
+    pub(super) fn apply_command(&mut self, command: Bytes) -> Answer {
+        Answer::decode(self.state.apply_encoded(command)).expect("an answer")
     }
 
     #[cfg(test)]

@@ -26,6 +26,7 @@ pub mod deletion;
 pub mod epochs;
 pub mod erasures;
 pub mod former_replication;
+pub mod judged;
 pub mod kafka_access;
 pub mod listeners;
 pub mod lost_ids;

@@ -5,7 +5,7 @@
 
 use super::{
     ControllerState,
-    command::{Command, CommandRecord, encode_command},
+    command::{Answer, Command, CommandRecord, Verdict, encode_command},
     registry::MUTATIONS,
 };
 use crate::{
@@ -68,12 +68,24 @@ impl ControllerState {
     /// The state after an encoded command of either kind. A command that fails changes nothing.
     pub fn after(&self, command: &Bytes) -> Self {
         let mut state = self.clone();
-        if let Some(mutation) = StoredMutation::decode(command) {
-            mutation.apply(&mut state);
-        } else if let Ok(command) = Command::decode(command.clone()) {
-            state.apply(command);
-        }
+        state.apply_encoded(command.clone());
         state
+    }
+
+    /// Applies a command of either kind, and returns its encoded result.
+    pub(super) fn apply_encoded(&mut self, command: Bytes) -> Bytes {
+        if let Some(mutation) = StoredMutation::decode(&command) {
+            return mutation.apply(self);
+        }
+        let answer = match Command::decode(command) {
+            Ok(command) => self.apply(command),
+            // Every node that can't read it refuses it alike; nothing is changed.
+            Err(error) => {
+                tracing::error!(%error, "the controller's log holds a command that this binary can't read");
+                Answer::refused(Verdict::Unknown, error.to_string())
+            }
+        };
+        answer.encode()
     }
 }
 
@@ -90,7 +102,7 @@ impl StoredMutation {
     }
 
     /// Applies it, all or nothing, and returns the encoded result.
-    pub(super) fn apply(self, state: &mut ControllerState) -> Bytes {
+    fn apply(self, state: &mut ControllerState) -> Bytes {
         let mut changed = state.clone();
         let result = if state.versions.is_on(self.feature()) {
             (self.handler.apply)(self.body, &mut changed)

@@ -115,13 +115,26 @@ fn a_copy_gets_no_more_readers_than_its_original_unasked() {
         1,
         "--ignore opens-copy",
     );
-    live.all_ok(&["group configure q --dead-letter old", "topic create jobs"]);
-    assert_reports(
-        &live.run("group configure new --dead-letter open", ""),
-        1,
-        "may read any topic",
-    );
-    live.ok("group configure new --dead-letter open --topics jobs");
+    live.ok("group configure q --dead-letter old");
+}
+
+#[test]
+fn a_dead_letter_waits_rather_than_get_round_a_denial() {
+    let (live, _password) = with_payroll();
+    live.all_ok(&[
+        "topic create dead",
+        "group configure q --dead-letter dead",
+        "group reset q payroll --to start -y",
+    ]);
+    let mut worker = live.command("consume payroll --queue q -n 1");
+    let rejected = worker.args(["--exec", "exit 65"]).output().unwrap();
+    assert_reports(&rejected, 0, "rejected by the command");
+    let says_why = || live.ok("group describe q").contains("--ignore opens-copy");
+    imprint_corpus::eventually!(blocking, "the queue says why it waits", says_why());
+    assert_eq!(live.ok("consume dead -e"), "");
+    live.ok("group configure q --dead-letter dead --ignore opens-copy");
+    let is_written = || live.ok("consume dead -e") == "salary\n";
+    imprint_corpus::eventually!(blocking, "the letter is written", is_written());
 }
 
 #[test]

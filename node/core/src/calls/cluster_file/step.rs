@@ -14,7 +14,7 @@ use imprint_node_base::{
     access::{Principal, Resource, Right},
     change::Verdict,
     failure::{Failure, Reason},
-    finding::Code,
+    finding::{Code, Finding},
     request::CallContext,
     support::btree,
 };
@@ -117,7 +117,7 @@ impl Files<'_> {
             .boxed()
             .await
         {
-            Ok(digests) => context.as_reviewed(digests),
+            Ok(risks) => context.as_reviewed(risks),
             Err(failure) => {
                 return core
                     .node
@@ -156,14 +156,14 @@ pub(super) fn premise_of(
     digests.into_iter().fold(0, u64::wrapping_add) << 32 | difference.premise() & REPLACED
 }
 
-/// The digests of the step's risks, if all is as the comparison has shown it.
+/// The step's risks, if all is as the comparison has shown it.
 async fn reviewed_risks(
     core: &Core,
     kind: &Kind,
     premise: u64,
     state: &ControllerState,
     context: &CallContext,
-) -> Result<Vec<u64>, Failure> {
+) -> Result<Vec<Finding>, Failure> {
     // It replaces nothing, and fails if the name is taken.
     if matches!(kind, Kind::CreateTopic(_)) {
         return Ok(Vec::new());
@@ -175,7 +175,7 @@ async fn reviewed_risks(
         &verdict,
         context,
     )) {
-        return Ok(verdict.risks().map(|risk| risk.digest).collect());
+        return Ok(verdict.risks().cloned().collect());
     }
     let risks = String::from_iter(verdict.risks().map(|risk| format!("; now {}", risk.text)));
     let message = format!(

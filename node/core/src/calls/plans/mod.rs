@@ -112,10 +112,8 @@ impl Plans<'_> {
                     .map(|it| (it.partition, it.next_offset)),
             );
         }
-        let (named, risks) = (request_of(&kind).accepts(), now.risks());
-        let context = &context
-            .accepting(named.unwrap_or_default())
-            .as_reviewed(risks);
+        let named = request_of(&kind).accepts().unwrap_or_default();
+        let context = &context.accepting(named).as_reviewed(now.shown.findings);
         let mut done = v1::ConfirmResponse::default();
         match kind {
             Kind::CreateTopic(request) => _ = core.call(request, context).await?,

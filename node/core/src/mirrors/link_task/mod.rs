@@ -199,7 +199,7 @@ impl LinkTask {
         );
         problems.extend(self.follow_topics(&state, link, &survey, &earlier).await?);
         let synced = mirrors.sync(&self.link, &survey, at_us).await;
-        problems.extend(synced.problems);
+        problems.extend(synced.problems.into_values());
         self.notes.withheld = synced.withheld;
         if let Err(failure) = Box::pin(mirrors.adopt_default(&client, &self.link)).await {
             tracing::debug!(%failure, "a link has not got its default yet");

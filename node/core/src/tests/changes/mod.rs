@@ -335,6 +335,24 @@ impl World {
             .map_err(|why| format!("{what}: {why}"))
     }
 
+    /// Each is judged before the other is committed.
+    async fn change_twice_at_once(&mut self) -> Checked {
+        let (name, context) = (self.pick(&TOPICS), as_admin());
+        let [one, other] = [(); 2].map(|()| v1::UpdateTopicRequest {
+            name: name.into(),
+            set: self.topic_config(),
+            ..Default::default()
+        });
+        let (before, what) = (self.look().await, format!("{one:?} beside {other:?}"));
+        _ = tokio::join!(
+            self.core.call(one, &context),
+            self.core.call(other, &context)
+        );
+        before
+            .explains(&self.look().await, &Announced::default())
+            .map_err(|why| format!("{what}: {why}"))
+    }
+
     /// As the console and a question on a terminal do.
     async fn change_after_review(&mut self) -> Checked {
         let (kind, named) = self.some_change();
@@ -399,8 +417,9 @@ impl World {
 
     async fn run(mut self) -> Checked {
         for _ in 0..STEPS {
-            match self.rng.random_range(0..10) {
+            match self.rng.random_range(0..11) {
                 0 | 1 => self.use_topics().await,
+                10 => self.change_twice_at_once().await?,
                 2 => self.change_access().await,
                 3 | 4 => self.change_directly().await?,
                 5 => self.change_after_review().await?,
@@ -422,6 +441,47 @@ fn first_fault(seeds: std::ops::Range<u64>) -> Option<(u64, String)> {
     })
 }
 
+/// Version 9 shows that the two do race.
+#[tokio::test(start_paused = true)]
+async fn two_harmless_changes_at_once_do_not_delete_together() {
+    for (version, made) in [(9, 2), (LATEST, 1)] {
+        let cluster = FakeCluster::start_at(version, 1, &Settings::default()).await;
+        let (core, context) = (cluster.core(1), context());
+        let set = |name: &str, value: &str| HashMap::from([(name.to_owned(), value.to_owned())]);
+        let create = v1::CreateTopicRequest {
+            name: "pay".into(),
+            partitions: 1,
+            replication: 1,
+            settings: set("cleanup_policy", "none"),
+        };
+        core.call(create, &context).await.unwrap();
+        for _ in 0..3 {
+            let request = v1::SendRequest {
+                topic: "pay".into(),
+                ..send(batch(2))
+            };
+            core.call(request, &context).await.unwrap();
+        }
+        let alter = |set| {
+            let name = "pay".into();
+            core.call(
+                v1::UpdateTopicRequest {
+                    name,
+                    set,
+                    ..Default::default()
+                },
+                &context,
+            )
+        };
+        let both = [
+            set("cleanup_policy", "delete"),
+            set("retention_bytes", "1B"),
+        ];
+        let results = futures_util::future::join_all(both.map(alter)).await;
+        assert_eq!(results.iter().flatten().count(), made, "{results:?}");
+    }
+}
+
 #[test]
 fn no_change_does_more_than_was_accepted() {
     assert_eq!(first_fault(0..40), None);
@@ -430,7 +490,8 @@ fn no_change_does_more_than_was_accepted() {
 #[test]
 #[ignore = "long"]
 fn long_no_change_does_more_than_was_accepted() {
-    assert_eq!(first_fault(40..2000), None);
+    let halves = [40..1000, 1000..2000].map(|seeds| std::thread::spawn(|| first_fault(seeds)));
+    assert_eq!(halves.map(|half| half.join().unwrap()), [None, None]);
 }
 
 #[test]

@@ -4,6 +4,9 @@ use super::{ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, Definition};
 use crate::{access::Principal, controller::ControllerState};
 use std::collections::BTreeMap;
 
+/// The key among a group's configs that names its dead-letter topic, if its director has accepted that denied users can read it.
+pub const OPEN_LETTERS_KEY: &str = "imprint.set.open.errors.deadletterqueue.topic.name";
+
 impl Definition {
     /// The key among a group's configs that records who set this one.
     pub fn director_key(&self) -> String {

@@ -11,7 +11,7 @@ mod delay_start;
 mod share_start;
 mod table;
 
-pub use dead_letters::{directors, directs, directs_dead_letters};
+pub use dead_letters::{OPEN_LETTERS_KEY, directors, directs, directs_dead_letters};
 pub use definition::{Definition, MAX_DELAY_MS, PREFIX, Values, items};
 pub use delay_start::{DELAY_START_KEY, delay_start_us, record_delay_start};
 pub use share_start::ShareStart;

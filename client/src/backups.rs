@@ -251,7 +251,54 @@ impl Backups {
     pub async fn finish_restore(&self, backup_id: &str) -> Result<(), ClientError> {
         let request = v1::FinishRestoreRequest {
             backup_id: backup_id.to_owned(),
+            ..Default::default()
         };
+        self.finish_restore_with(request).await
+    }
+
+    /// As [`Backups::finish_restore`], which repeats all erasures in the restored topics.
+    ///
+    /// # Errors
+    /// Those, or `ERASURE_RUNNING` until the erasures are done.
+    pub async fn finish_restore_with(
+        &self,
+        request: v1::FinishRestoreRequest,
+    ) -> Result<(), ClientError> {
+        self.client.ask_with(request, self.policy()).await.map(drop)
+    }
+
+    /// The whole record of erased keys, or no records if its revision is `known_revision`.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
+    pub async fn export_erasures(
+        &self,
+        known_revision: Option<u64>,
+    ) -> Result<v1::ExportErasuresResponse, ClientError> {
+        let page = |after_id, known_revision| {
+            let request = v1::ExportErasuresRequest {
+                after_id,
+                known_revision,
+            };
+            self.client.ask_with(request, self.policy())
+        };
+        let mut all = page(0, known_revision).await?;
+        while all.next_id != 0 {
+            let next = page(all.next_id, None).await?;
+            all.records.extend(next.records);
+            (all.next_id, all.forgotten_us) = (next.next_id, next.forgotten_us);
+        }
+        Ok(all)
+    }
+
+    /// Adds records from [`Backups::export_erasures`], so that a restore leaves their messages out.
+    ///
+    /// # Errors
+    /// `FEATURE_INACTIVE`, or one of the [common errors](ClientError#common-errors).
+    pub async fn import_erasures(
+        &self,
+        request: v1::ImportErasuresRequest,
+    ) -> Result<(), ClientError> {
         self.client.ask_with(request, self.policy()).await.map(drop)
     }
 
@@ -278,7 +325,22 @@ impl Backups {
         topic_id: u64,
     ) -> Result<(), ClientError> {
         let topic = topic.to_owned();
-        let request = v1::FinishTopicRestoreRequest { topic, topic_id };
+        let request = v1::FinishTopicRestoreRequest {
+            topic,
+            topic_id,
+            ..Default::default()
+        };
+        self.finish_topic_restore_with(request).await
+    }
+
+    /// As [`Backups::finish_topic_restore`], which repeats all erasures in the topic.
+    ///
+    /// # Errors
+    /// Those, or `ERASURE_RUNNING` until the erasures are done.
+    pub async fn finish_topic_restore_with(
+        &self,
+        request: v1::FinishTopicRestoreRequest,
+    ) -> Result<(), ClientError> {
         self.client.ask_with(request, self.policy()).await.map(drop)
     }
 }

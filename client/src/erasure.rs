@@ -1,4 +1,4 @@
-//! Erasing a key's values from a compacted topic.
+//! Erasing a key's messages from a topic.
 
 use crate::admin::Admin;
 use crate::error::ClientError;
@@ -7,14 +7,14 @@ use bytes::Bytes;
 use imprint_proto::v1;
 use std::time::Duration;
 
-/// Added to the deadline. The server searches the whole topic, so a large one needs a longer timeout too.
+/// Added to the deadline. The server searches all of a compacted topic, so a large one needs a longer timeout too.
 const ERASE_WAIT: Duration = Duration::from_secs(30);
 
 impl Admin {
-    /// Starts to erase all values of `key` that the topic has now. The cluster then finishes by itself, which [`Admin::erasure`] shows.
+    /// Starts to erase all messages of `key` that the topic has now, and their dead letters. The cluster then finishes by itself, which [`Admin::erasure`] shows.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` unless the topic can be compacted, `TOPIC_NOT_FOUND`, `TOPIC_IS_MIRROR`, `TOPIC_PROTECTED`, `ERASURE_LIMIT`,
+    /// `TOPIC_NOT_FOUND`, `TOPIC_IS_MIRROR`, `TOPIC_PROTECTED`, `ERASURE_LIMIT`,
     /// `FEATURE_INACTIVE`, `STALE` if the key is written meanwhile, or one of the [common errors](ClientError#common-errors).
     /// After an unknown outcome, call it again: that also
     /// erases the values written meanwhile.
@@ -26,8 +26,19 @@ impl Admin {
         let request = v1::EraseKeyRequest {
             topic: topic.to_owned(),
             key: Bytes::copy_from_slice(key),
-            topic_id: 0,
+            ..Default::default()
         };
+        self.erase(request).await
+    }
+
+    /// As [`Admin::erase_key`], also for a key that is stored in several forms.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn erase(
+        &self,
+        request: v1::EraseKeyRequest,
+    ) -> Result<v1::EraseKeyResponse, ClientError> {
         let policy = Policy {
             wait: ERASE_WAIT,
             ..Policy::once()
@@ -35,7 +46,7 @@ impl Admin {
         self.client.ask_with(request, policy).await
     }
 
-    /// The topic's erasures that the cluster remembers, oldest first.
+    /// The last 1,000 erasures in any topic of that name, oldest first.
     ///
     /// # Errors
     /// `TOPIC_NOT_FOUND`, `FEATURE_INACTIVE`, or one of the [common errors](ClientError#common-errors).

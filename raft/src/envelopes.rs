@@ -72,6 +72,7 @@ fn messages() -> Vec<Kind> {
         Kind::of::<repair::GapReply>(),
         Kind::of::<history_rpc::HistoryStateMessage>(),
         Kind::of::<history_rpc::HistoryStateReply>(),
+        Kind::of::<crate::consensus::history::ErasurePass>(),
         Kind::of::<history_rpc::ReadFileMessage>(),
     ]
 }

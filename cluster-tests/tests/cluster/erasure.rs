@@ -1,5 +1,7 @@
 //! Compaction removes a deleted value from every file, and an erasure says when it has.
 
+mod copies;
+
 use std::path::Path;
 use std::process::Command;
 
@@ -108,7 +110,6 @@ async fn after_an_erasure_under_kills_no_node_and_no_object_has_a_value_of_the_k
     run(&cluster, &format!("cluster tiering {}", bucket.display()));
     let is_in = |dir: &Path| search(dir, SECRET).is_some_and(|found| !found.is_empty());
 
-    // The objects of a topic that was tiered stay for an hour or two after its trim.
     let create = "topic create t -p 8 -r 3 --set tiered=true --set local_retention_ms=0 --set compress_history=false";
     run(&cluster, create);
     write(&cluster, "-p 0", &secret);
@@ -118,9 +119,6 @@ async fn after_an_erasure_under_kills_no_node_and_no_object_has_a_value_of_the_k
         (partitions[0].remote_bytes > 0).then_some(())
     })
     .await;
-    run(&cluster, "topic trim t --before end -y");
-    let alter = "topic alter t --set tiered=false --set cleanup_policy=compact --move-keys -y";
-    run(&cluster, alter);
 
     let lines = String::from_iter((0..200).map(|n| format!("kept{n}=stays-{n}.\n{secret}")));
     eventually!("the value is in the write-ahead logs", {
@@ -168,6 +166,11 @@ async fn after_an_erasure_under_kills_no_node_and_no_object_has_a_value_of_the_k
     let left = run(&cluster, "consume t -e");
     assert!((0..200).all(|n| left.contains(&format!("stays-{n}."))));
     assert!(left.contains("a later value"));
+
+    let backup = cluster.dir().join("backup");
+    run(&cluster, &format!("backup {}", backup.display()));
+    assert!(search(&backup, "stays-7.").is_some_and(|found| !found.is_empty()));
+    assert_eq!(search(&backup, SECRET).unwrap(), "");
 
     run(&cluster, "topic erase t --key kept0 -y");
     eventually!("the erasure is audited", {

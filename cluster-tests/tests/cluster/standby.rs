@@ -21,7 +21,7 @@ use crate::tour::{blocks, document, run};
 /// Once a link has its mirrors, only its copiers and a promotion sync anything.
 const NO_ROUNDS: (&str, &str) = ("IMPRINT_MIRROR_INTERVAL", "10m");
 
-async fn one_node(settings: &[(&str, &str)]) -> Cluster {
+pub async fn one_node(settings: &[(&str, &str)]) -> Cluster {
     let mut cluster = Cluster::prepare_growing(1, 0).await;
     if settings.contains(&REQUIRED) {
         cluster.bypass_links();

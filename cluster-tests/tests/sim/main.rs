@@ -88,8 +88,10 @@ fn idle_partitions_move_promptly_to_a_restarted_node() {
 
 #[test]
 fn keys_are_erased_under_faults_and_no_disk_keeps_their_values() {
-    let history = repeatable_history(&["--seed", "0", "--scenario", "erasure"]);
-    assert_counted(&history, &[" erasures", " values found before"]);
+    for scenario in ["erasure", "compacted-erasure"] {
+        let history = repeatable_history(&["--seed", "0", "--scenario", scenario]);
+        assert_counted(&history, &[" erasures", " jobs", " values found before"]);
+    }
 }
 
 #[test]

@@ -211,7 +211,7 @@ macro_rules! with_calls {
                 // The key must reach no log.
                 erase_key(EraseKeyRequest) -> EraseKeyResponse
                     { admin.erase_key, needs [(Delete, Topic(&r.topic)), (Write, Topic(&r.topic))],
-                      audit [format!("EraseKey {{ topic: {:?} }}", r.topic)], waits LONG, lasts SEARCHED_WITHIN }
+                      audit [format!("EraseKey {{ topic: {:?} }}", r.topic)], accepts NOTHING, waits LONG, lasts SEARCHED_WITHIN }
                 list_erasures(ListErasuresRequest) -> ListErasuresResponse { admin.list_erasures, needs [(Describe, Topic(&r.topic))] }
             }
 
@@ -243,6 +243,10 @@ macro_rules! with_calls {
                     { backups().get_checkpoint, needs to_export(r.skip_denied), audit whole(r), repeats Some("GetCheckpoint") }
                 export_offsets(ExportOffsetsRequest) -> ExportOffsetsResponse
                     { backups().export_offsets, needs to_export(r.skip_denied) }
+                export_erasures(ExportErasuresRequest) -> ExportErasuresResponse { backups().export_erasures, needs to_export(true) }
+                import_erasures(ImportErasuresRequest) -> ImportErasuresResponse
+                    { backups().import_erasures, needs named(&r.topic).map_or(OWNER.into(), to_restore_topic),
+                      audit [format!("ImportErasures {{ topic: {:?}, records: {} }}", r.topic, r.records.len())] }
                 begin_restore(BeginRestoreRequest) -> BeginRestoreResponse
                     { backups().begin_restore, needs OWNER,
                       audit [format!("BeginRestore {{ backup_id: {:?}, dry_run: {} }}", r.backup_id, r.dry_run)] }
@@ -251,14 +255,16 @@ macro_rules! with_calls {
                     { backups().restore_offsets, needs to_restore_offsets(r),
                       audit r.topic.iter().filter(|_| r.topic_id != 0)
                           .map(|of| format!("RestoreOffsets {{ group: {:?}, topic: {:?} }}", r.group, of.topic)) }
-                finish_restore(FinishRestoreRequest) -> FinishRestoreResponse { backups().finish_restore, needs OWNER, audit whole(r) }
+                finish_restore(FinishRestoreRequest) -> FinishRestoreResponse
+                    { backups().finish_restore, needs OWNER, audit [format!("FinishRestore {{ backup_id: {:?} }}", r.backup_id)] }
                 begin_topic_restore(BeginTopicRestoreRequest) -> BeginTopicRestoreResponse
                     { backups().begin_topic_restore, needs to_restore_topic(name_of(r.topic.as_ref())),
                       audit [format!("BeginTopicRestore {{ topic: {:?}, source: {:?}, dry_run: {} }}",
                           name_of(r.topic.as_ref()), r.source, r.dry_run)],
                       accepts NOTHING }
                 finish_topic_restore(FinishTopicRestoreRequest) -> FinishTopicRestoreResponse
-                    { backups().finish_topic_restore, needs to_restore_topic(&r.topic), audit whole(r), waits LONG }
+                    { backups().finish_topic_restore, needs to_restore_topic(&r.topic),
+                      audit [format!("FinishTopicRestore {{ topic: {:?}, topic_id: {} }}", r.topic, r.topic_id)], waits LONG }
             }
 
             // ListTenants checks the rights on each prefix.

@@ -4,7 +4,7 @@
 use super::{
     Core,
     admin::{
-        erasure::{ErasureQuery, ErasureReply, KeySearch, KeySearched},
+        erasure::{KeyMatches, KeyQuery, PassReport, ProofQuery, ProofReply},
         hashing::{HashProgress, HashQuery},
         objects::{PurgePartition, VerifyCopy},
     },

@@ -21,6 +21,7 @@ pub(crate) enum Work {
     Sweep,
     Compress,
     Compact,
+    Erase,
 }
 
 impl Work {
@@ -42,6 +43,7 @@ impl Work {
             Self::Sweep => "delete",
             Self::Compress => "compress",
             Self::Compact => "compact",
+            Self::Erase => "erase",
         }
     }
 
@@ -55,6 +57,7 @@ impl Work {
             Self::Sweep => "delete unneeded objects",
             Self::Compress => "compress closed segments",
             Self::Compact => "compact",
+            Self::Erase => "erase a key",
         }
     }
 }

@@ -98,7 +98,7 @@ impl Replicas for FakeNode {
 
     async fn confirm_erasure(
         &self,
-        _ends: &BTreeMap<u64, u64>,
+        _passes: &BTreeMap<u64, imprint_raft::consensus::history::ErasurePass>,
         _replicas: &BTreeMap<u64, u64>,
     ) -> std::io::Result<ErasureProof> {
         let why = "has no files";

@@ -85,7 +85,7 @@ mod verifier;
 pub mod views;
 
 pub use admin::{
-    erasure::{ErasureQuery, ErasureReply, KeySearch, KeySearched},
+    erasure::{KeyMatches, KeyQuery, PassReport, ProofQuery, ProofReply},
     hashing::{HashProgress, HashQuery},
     objects::{PurgePartition, VerifyCopy},
 };
@@ -186,7 +186,7 @@ impl Core {
             coordinator: &coordinator,
             queues: &queues,
         };
-        let admin = Admin::new(&base, &retention, &compaction, &produce);
+        let admin = Admin::new(&base, &retention, &compaction, &produce, &queues);
         let core = Arc::new(Self {
             mirrors: mirrors::Mirrors::new(&base, &services),
             schemas,

@@ -3,7 +3,8 @@
 //! Compaction runs on both sides, at different times. So a record that only one side has is no difference if the other side compacts,
 //! and the record is a tombstone or precedes another of its key on its own side. Until that is found, its key is *pending*.
 //!
-//! A mirror keeps the records that its source has given up since, or aborted for lack of their marker.
+//! A mirror keeps the records that its source has given up since, or aborted for lack of their marker. It also has erased ones until it
+//! follows their erasure.
 
 use crate::{
     config::SourceKind,
@@ -45,6 +46,8 @@ pub struct Page {
     revoked: Vec<Range<u64>>,
     /// By offset, the digests of an Imprint source's aborted records.
     aborted: BTreeMap<u64, u64>,
+    /// It is of Imprint, where a log that is not compacted lacks a record with a key only after an erasure.
+    may_erase: bool,
     pub next: u64,
 }
 
@@ -78,6 +81,7 @@ impl Page {
             max_inflated_bytes.max(CEILING_MAX_BATCH_BYTES),
         );
         let (mut page, mut inflated_bytes) = (Self::until(from), 0);
+        page.may_erase = kind == SourceKind::Imprint;
         for entry in fetched.entries(from, limits) {
             let entry = match entry {
                 Err(_) if page.next > from => break,
@@ -150,6 +154,10 @@ impl Page {
 
     fn hides(&self, offset: u64) -> bool {
         contains(&self.hidden, offset)
+    }
+
+    fn has_erased(&self, record: RecordDigest) -> bool {
+        self.may_erase && record.key.is_some() && !self.hides(record.offset)
     }
 
     /// Whether a give-up has taken this record from the readers of this side.
@@ -313,6 +321,9 @@ impl Comparison {
             match (take(source), take(mirror)) {
                 _ if offset < self.next => {}
                 (None, Some(kept)) if source.has_lost(kept) => self.note_kept(kept),
+                (None, Some(kept)) if !self.rules.source_compacts && source.has_erased(kept) => {
+                    self.note_kept(kept)
+                }
                 (Some(kept), None) if self.rules.excuses_mirror && mirror.has_lost(kept) => {
                     self.note_kept(kept)
                 }

@@ -169,6 +169,14 @@ impl Schema {
         }
     }
 
+    /// What follows the schema's id, and Protobuf's message indexes.
+    pub fn body_of<'a>(&self, record: Framed<'a>) -> Option<&'a [u8]> {
+        match self.parsed {
+            Parsed::Protobuf(_) => record.indexed().ok().map(|(_, body)| body),
+            Parsed::Avro(_) | Parsed::Json(_) => Some(record.body()),
+        }
+    }
+
     /// A record as JSON on one line.
     pub fn decode(&self, record: Framed<'_>) -> Result<String, Error> {
         limits::check_record(record.len())?;

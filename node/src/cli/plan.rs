@@ -31,31 +31,37 @@ pub async fn ask_with(
     Ok(context.admin().confirm(plan).await?)
 }
 
-/// Asks once about all deletions that pass their review. Returns the result of each, in order.
-pub async fn delete_each(
+/// Asks once about all changes that pass their review, with a question that begins with `verb`. Returns the result of each, in order.
+pub async fn ask_about_each(
     context: &Context,
-    deletions: Vec<Kind>,
-) -> Result<Vec<Result<(), ClientError>>, CliError> {
+    changes: Vec<Kind>,
+    verb: &str,
+) -> Result<Vec<Result<v1::ConfirmResponse, ClientError>>, CliError> {
     let (mut reviews, mut results) = (Vec::new(), Vec::new());
-    for deletion in deletions {
-        reviews.push(show_review(context, deletion).await?);
+    for change in changes {
+        reviews.push(show_review(context, change).await?);
     }
     match Vec::from_iter(reviews.iter().flatten()).as_slice() {
         [] => {}
         [only] => context.confirm(&only.question, false)?,
-        all => context.confirm(&format!("Delete these {}?", all.len()), false)?,
+        all => context.confirm(&format!("{verb} these {}?", all.len()), false)?,
     }
     let admin = context.admin();
     for review in reviews {
         results.push(match review {
-            Ok(review) => admin
-                .confirm(review.plan.unwrap_or_default())
-                .await
-                .map(drop),
+            Ok(review) => admin.confirm(review.plan.unwrap_or_default()).await,
             Err(error) => Err(error),
         });
     }
     Ok(results)
+}
+
+pub async fn delete_each(
+    context: &Context,
+    deletions: Vec<Kind>,
+) -> Result<Vec<Result<(), ClientError>>, CliError> {
+    let results = ask_about_each(context, deletions, "Delete").await?;
+    Ok(results.into_iter().map(|one| one.map(drop)).collect())
 }
 
 /// Prints the review of each named change, and fails as the changes would. With `if_exists`, one whose subject is absent is left out.

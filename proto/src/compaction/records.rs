@@ -18,6 +18,13 @@ pub struct Record<'a> {
     pub key: Option<&'a [u8]>,
     /// The value is null, which is not the same as empty.
     pub is_tombstone: bool,
+    headers: Headers<'a>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Headers<'a> {
+    Kafka(&'a [u8]),
+    Frame(&'a [u8]),
 }
 
 /// Omits the key, which must not end up in log output.
@@ -34,6 +41,7 @@ impl<'a> Record<'a> {
             offset,
             key: record.key(),
             is_tombstone: record.is_tombstone(),
+            headers: Headers::Kafka(record.header_bytes()),
         }
     }
 
@@ -43,6 +51,15 @@ impl<'a> Record<'a> {
             offset,
             key: key.or(extra.filter(|extra| extra.empty_key).map(|_| &[][..])),
             is_tombstone: extra.is_some_and(|extra| extra.nulls(frame.payload)),
+            headers: Headers::Frame(frame.user_headers),
+        }
+    }
+
+    /// The value of the first header with this name.
+    pub fn header(&self, name: &str) -> Option<&'a [u8]> {
+        match self.headers {
+            Headers::Kafka(bytes) => kafka::Record::find_header(bytes, name),
+            Headers::Frame(block) => user_headers::find(block, name).map(|header| header.value),
         }
     }
 }

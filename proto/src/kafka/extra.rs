@@ -16,6 +16,7 @@ pub fn is_tombstone(payload: &[u8], user_headers: &[u8]) -> bool {
 #[derive(Clone, Debug, Default)]
 pub struct ExtraBuilder {
     null_value: bool,
+    empty_key: bool,
     headers: Vec<u8>,
 }
 
@@ -23,6 +24,11 @@ impl ExtraBuilder {
     /// Kafka consumers get null in place of the empty payload.
     pub fn null_value(&mut self) {
         self.null_value = true;
+    }
+
+    /// Kafka consumers get an empty key in place of none.
+    pub fn empty_key(&mut self) {
+        self.empty_key = true;
     }
 
     /// Adds a header. `position` counts all headers that a Kafka consumer sees, and rises from call to call.
@@ -34,9 +40,10 @@ impl ExtraBuilder {
 
     /// `None` if the message needs no extra.
     pub fn build(self) -> Option<Vec<u8>> {
-        (self.null_value || !self.headers.is_empty()).then(|| {
+        (self.null_value || self.empty_key || !self.headers.is_empty()).then(|| {
             let extra = KafkaExtra {
                 null_value: self.null_value,
+                empty_key: self.empty_key,
                 headers: self.headers.into(),
                 ..KafkaExtra::default()
             };

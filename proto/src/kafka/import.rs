@@ -384,6 +384,18 @@ impl<'a> Record<'a> {
         self.value.is_none()
     }
 
+    pub fn header_bytes(&self) -> &'a [u8] {
+        self.headers.0
+    }
+
+    /// The value of the first header with this name, in the result of [`Record::header_bytes`].
+    pub fn find_header(bytes: &'a [u8], name: &str) -> Option<&'a [u8]> {
+        let mut headers = Reader(bytes);
+        std::iter::from_fn(|| Some((headers.nullable()?, headers.nullable()?)))
+            .find(|(found, _)| *found == Some(name.as_bytes()))?
+            .1
+    }
+
     /// The record with a timestamp delta of 0, in a batch with this base timestamp.
     pub(super) fn at_base_time(self, timestamp_ms: i64) -> Self {
         Self {

@@ -13,7 +13,7 @@ use crate::{clones, mirror};
 type Scenario = (&'static str, fn(u64));
 
 #[rustfmt::skip]
-pub(crate) const SCENARIOS: [Scenario; 45] = [
+pub(crate) const SCENARIOS: [Scenario; 46] = [
     ("slow-election", |seed| run_plan(seed, plans::slow_election())),
     ("flipped-bits", |seed| run_plan(seed, plans::flipped_bits())),
     ("trimmed-while-down", |seed| run_plan(seed, plans::trimmed_while_down())),
@@ -36,7 +36,8 @@ pub(crate) const SCENARIOS: [Scenario; 45] = [
     ("hanging-purge", |seed| run_plan(seed, plans::hanging_disk(true))),
     ("black-hole", |seed| run_plan(seed, plans::black_hole())),
     ("idle-transfers", scenario::transfers::run),
-    ("erasure", scenario::erasure::run),
+    ("erasure", |seed| scenario::erasure::run(seed, false)),
+    ("compacted-erasure", |seed| scenario::erasure::run(seed, true)),
     ("leader-without-followers", cuts::leader_without_followers),
     ("lost-candidate", cuts::lost_candidate),
     ("repaired-controller", |seed| scenario::expiry::run(seed, expiry::repaired_controller)),

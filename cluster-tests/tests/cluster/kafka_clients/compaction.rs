@@ -13,6 +13,8 @@ use imprint_node_base::version::LATEST;
 use kafka_protocol::records::{Compression, Record};
 
 use super::support::{java, kcat, read_natively, run};
+use super::tools::{CONSUMER, SHARE_CONSUMER, output};
+use crate::mirror::ok;
 
 const TOPIC: &str = "accounts";
 const TIME_MS: u64 = 1_700_000_000_000;
@@ -119,6 +121,48 @@ pub async fn read_past_gaps(
     expected.push(line("after"));
     let printed = run(&mut consumer(TOPIC, &expected.len().to_string()), "").await;
     assert_eq!(printed, expected.concat());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Kafka's clients"]
+async fn clients_read_to_the_end_of_an_ordinary_topic_whose_last_records_were_erased() {
+    let cluster = Cluster::start_kafka(&[]).await;
+    cluster.create_topic(TOPIC, &[]).await;
+    let (bootstrap, mut left) = (cluster.kafka_bootstrap(), Vec::new());
+    for (name, codec) in CODECS {
+        produce_batch(&cluster, &keys(name), codec).await;
+        left.extend(
+            keys(name)
+                .iter()
+                .filter(|key| *key != HOT_KEY)
+                .map(|key| value(key)),
+        );
+    }
+    run(
+        kcat(&bootstrap).args(["-P", "-t", TOPIC, "-K:"]),
+        ":of the empty key\n",
+    )
+    .await;
+    produce_batch(&cluster, &[HOT_KEY.to_owned()], Compression::None).await;
+    for key in [HOT_KEY, ""] {
+        ok(
+            &cluster,
+            &format!("topic erase {TOPIC} --key={key} --wait -y"),
+        );
+    }
+    let read = run(kcat(&bootstrap).args(["-C", "-t", TOPIC, "-e"]), "").await;
+    assert_eq!(Vec::from_iter(read.lines()), left);
+
+    run(kcat(&bootstrap).args(["-P", "-t", TOPIC]), "after\n").await;
+    left.push("after".to_owned());
+    ok(&cluster, "group configure jobs --from start");
+    for (class, start) in [
+        (CONSUMER, "--from-beginning"),
+        (SHARE_CONSUMER, "--group jobs"),
+    ] {
+        let line = format!("--topic {TOPIC} {start} --max-messages {}", left.len());
+        assert_eq!(output(&cluster, class, &line).await, left.join(" "));
+    }
 }
 
 /// Offset, key and value of all that Kafka has of a topic, once its cleaner is done.

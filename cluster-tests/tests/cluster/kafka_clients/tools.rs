@@ -9,7 +9,7 @@ pub const TOPICS: &str = "org.apache.kafka.tools.TopicCommand";
 pub const CONFIGS: &str = "org.apache.kafka.tools.ConfigCommand";
 pub const GROUPS: &str = "org.apache.kafka.tools.consumer.group.ConsumerGroupCommand";
 const SHARE_GROUPS: &str = "org.apache.kafka.tools.consumer.group.ShareGroupCommand";
-const SHARE_CONSUMER: &str = "org.apache.kafka.tools.consumer.ConsoleShareConsumer";
+pub const SHARE_CONSUMER: &str = "org.apache.kafka.tools.consumer.ConsoleShareConsumer";
 const PRODUCER: &str = "org.apache.kafka.tools.ConsoleProducer";
 pub const CONSUMER: &str = "org.apache.kafka.tools.consumer.ConsoleConsumer";
 

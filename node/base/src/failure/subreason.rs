@@ -77,6 +77,8 @@ subreasons! {
     QueueLimit = "QUEUE_LIMIT", ResourceExhausted, GroupLimit;
     /// Too many erasures are running. `imprint topic erasures` shows what they wait for.
     ErasureLimit = "ERASURE_LIMIT", ResourceExhausted, GroupLimit;
+    /// A restored topic stays closed until its erased keys are removed again. Repeat the call.
+    ErasureRunning = "ERASURE_RUNNING", FailedPrecondition, InvalidArgument;
     /// The node requires authentication, and the credentials are missing, wrong, revoked or expired.
     Unauthenticated = "UNAUTHENTICATED", Unauthenticated, InvalidArgument;
     /// Too many logins from the client's address have failed, so this password was not checked.

@@ -270,6 +270,9 @@ codes! {
         "A node's volume was retired, and the node has not returned.",
         "Start it on an empty data directory.";
 
+    BringsBack = "brings-back", kafka_refused(""),
+        "A backup is older than an erasure whose key the cluster cannot recognise, so a restore may bring erased messages back.",
+        "restore a newer backup, or pass --ignore brings-back and erase those keys again";
     DeletesMessages = "deletes-messages", kafka_goes_on("`topic trim`; `topic alter --yes`"),
         "Stored messages go now, or sooner than before.",
         "pass --yes (accept_deletion in gRPC)";
@@ -302,7 +305,7 @@ codes! {
         "A denial goes, so that someone can read or change what exists.";
     RepeatsMessages = "repeats-messages", kafka_goes_on("`group seek`, `group reset`"),
         "A consumer group or a queue gets finished messages again.";
-        ResetsSettings = "resets-settings", kafka_goes_on("`--prune --yes`"),
+    ResetsSettings = "resets-settings", kafka_goes_on("`--prune --yes`"),
         "Pruning resets settings or limits that a file does not list.";
     ReusesName =  "reuses-name", kafka_goes_on("`user create --reuse-name`"),
         "A new user has the name of a deleted one, whose client certificates then work again.",

@@ -158,6 +158,8 @@ features! {
     RECENT_PRODUCERS = "recent-producers", 9, always, "a start after a crash reads only the last moments of each partition";
     /// A judged command carries a digest of what its checks have read.
     JUDGED_COMMANDS = "judged-commands", 10, always, "two changes at the same time cannot together do what neither was allowed to";
+    /// The controller keeps a digest of each erased key, by which leaders rewrite the files that have it.
+    LASTING_ERASURE = "lasting-erasure", 10, always, "a key can be erased from any topic, and no restore or mirror brings it back";
 }
 
 /// The feature of that name.

@@ -26,7 +26,9 @@ mod verify;
 
 pub(super) use topics::{to_wire, update_response};
 
-use super::{Base, control::Control, local::LocalNode, produce::Produce, routing::Router};
+use super::{
+    Base, control::Control, local::LocalNode, produce::Produce, queues::Queues, routing::Router,
+};
 use imprint_node_state::{compaction::Board, disk_space::RoomBoard, retention::RetentionState};
 use imprint_proto::v1::Figure;
 use imprint_raft::seams::{Clock, Entropy};
@@ -40,6 +42,7 @@ pub(crate) struct Admin {
     router: Arc<Router>,
     control: Arc<Control>,
     produce: Arc<Produce>,
+    queues: Arc<Queues>,
     retention: Arc<RetentionState>,
     compaction: Arc<Board>,
     room: Arc<RoomBoard>,
@@ -59,12 +62,14 @@ impl Admin {
         retention: &Arc<RetentionState>,
         compaction: &Arc<Board>,
         produce: &Arc<Produce>,
+        queues: &Arc<Queues>,
     ) -> Arc<Self> {
         Arc::new(Self {
             node: Arc::clone(base.node),
             router: Arc::clone(base.router),
             control: Arc::clone(base.control),
             produce: Arc::clone(produce),
+            queues: Arc::clone(queues),
             retention: Arc::clone(retention),
             compaction: Arc::clone(compaction),
             room: Arc::clone(&base.parts.room),

@@ -1,6 +1,7 @@
 //! The server's side of backups and restores. The command line drives both and is the only one to touch the backup's store.
 
 mod batches;
+mod erasures;
 mod pause;
 mod queues;
 mod topic;
@@ -29,7 +30,7 @@ use imprint_node_base::{
 use imprint_node_state::{
     compaction::Board,
     controller::{
-        batch_for,
+        ControllerState, TopicRecord, batch_for,
         configs::ChangeConfigs,
         mutation::Mutation,
         restore::{BeginRestore, FinishRestore, RestoredTopic, not_empty},
@@ -228,6 +229,7 @@ impl Backups<'_> {
     ) -> Result<v1::BeginRestoreResponse, Failure> {
         self.check_closed(request.requires_logins)?;
         let (dry_run, packed) = (request.dry_run, request.packed);
+        let times = (request.backup_us, request.forgotten_us);
         let configs: Option<ChangeConfigs> = decode("group_configs", &request.group_configs)?;
         let begin = self.begin_command(request)?;
         self.node.check_formed()?;
@@ -260,6 +262,8 @@ impl Backups<'_> {
             return Err(Failure::invalid("users", problem));
         }
         Box::pin(self.check_no_members(context)).await?;
+        let names = BTreeSet::from_iter(begin.topics.iter().map(|topic| topic.name.as_str()));
+        self.check_erasures_known(&names, times, context)?;
         if !dry_run {
             reply = self.control.mutate(begin, context).await?;
             if let Some(configs) = configs {
@@ -354,6 +358,11 @@ impl Backups<'_> {
         context: &CallContext,
     ) -> Result<v1::FinishRestoreResponse, Failure> {
         let backup_id = request.backup_id;
+        let is_restored = |state: &ControllerState, topic: &TopicRecord| {
+            let restore = &state.sections.restore;
+            restore.backup_id == backup_id && restore.filling.contains(&topic.topic_id)
+        };
+        Box::pin(self.repeat_erasures(is_restored, &request.done_erasures, context)).await?;
         self.control
             .mutate(FinishRestore { backup_id }, context)
             .await?;

@@ -55,7 +55,7 @@ impl Backups<'_> {
             self.router.catch_up_with_controller(context).await?;
             let state = self.node.controller();
             state.sections.restore.check_finished()?;
-            // A file that was given up has a generation too.
+            // A file that was given up, or lost an erased key, has a generation too.
             topics_with(&state, may_have_history)
                 .flat_map(all_partitions)
                 .collect()
@@ -109,7 +109,15 @@ impl Backups<'_> {
     ) -> Result<v1::PauseCompactionResponse, Failure> {
         let (partition_id, compacts) = (found.group().0, has_compaction(&found.topic.settings));
         self.node.check_leads(replica, partition_id)?;
-        if compacts {
+        if compacts
+            || self
+                .node
+                .controller()
+                .erasures_in(found.topic.topic_id)
+                .next()
+                .is_some()
+            || pause_ms == 0
+        {
             self.compaction
                 .pause_for(Duration::from_millis(pause_ms.into()));
         }

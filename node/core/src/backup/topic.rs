@@ -10,7 +10,7 @@ use imprint_node_base::{
     request::CallContext,
 };
 use imprint_node_state::controller::{
-    ControllerState,
+    ControllerState, TopicRecord,
     restore::topic::{BeginTopicRestore, FinishTopicRestore},
     settings,
 };
@@ -54,10 +54,13 @@ impl Backups<'_> {
                 access.opened_copy(&state.sections.users, names, &[Denied, Silent], context);
             context.settle(Verdict::of(opened))?;
         }
+        let times = (request.backup_us, request.forgotten_us);
+        self.check_erasures_known(&[names.0, names.1].into(), times, context)?;
         let planned =
             Box::pin(self.plan_queue_settings(&request.group_configs, names, context)).await?;
         if !request.dry_run {
             Box::pin(self.control.prepare_placement(context)).await?;
+            Box::pin(self.copy_erasures(names, context)).await?;
         }
         let reply = self
             .control
@@ -90,6 +93,10 @@ impl Backups<'_> {
             .collect();
         let checks = stream::iter(checks).buffer_unordered(QUESTIONS_AT_A_TIME);
         checks.try_collect::<()>().await?;
+        let is_restored = |state: &ControllerState, topic: &TopicRecord| {
+            topic.topic_id == topic_id && state.sections.restore.is_filling(topic)
+        };
+        Box::pin(self.repeat_erasures(is_restored, &request.done_erasures, context)).await?;
         self.control
             .mutate(FinishTopicRestore { name, topic_id }, context)
             .await?;

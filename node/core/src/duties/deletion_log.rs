@@ -16,6 +16,7 @@ const LINE_EVERY: Duration = Duration::from_secs(300);
 pub(crate) enum Deletion {
     Retention,
     Compaction,
+    Erasure,
     Eviction,
     MirrorTrim,
 }
@@ -25,6 +26,7 @@ impl Deletion {
         match self {
             Self::Retention => "retention trimmed",
             Self::Compaction => "compaction removed records",
+            Self::Erasure => "an erasure removed records",
             Self::Eviction => "dropped the local copies of uploaded files",
             Self::MirrorTrim => "a mirror trimmed",
         }

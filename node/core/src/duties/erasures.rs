@@ -1,6 +1,8 @@
-//! What the running erasures wait for, as of the last round. Only the controller's leader has any.
+//! The progress of the running erasures: this node's passes, and at the controller's leader what they waited for in the last round.
 
 use imprint_node_base::finding::{Code, Finding};
+use imprint_proto::ids::GroupId;
+use imprint_raft::consensus::history::ErasurePass;
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
@@ -25,9 +27,15 @@ pub(crate) struct Waits {
     known: Mutex<BTreeMap<u64, (Wait, Instant)>>,
     /// By topic id and erasure id.
     confirmed_at: Mutex<BTreeMap<(u64, u64), Instant>>,
+    /// The last one in each partition that this node leads, while its topic has a running erasure.
+    pub passes: Mutex<BTreeMap<GroupId, ErasurePass>>,
 }
 
 impl Waits {
+    pub fn pass_of(&self, group: GroupId) -> ErasurePass {
+        self.passes.lock().get(&group).copied().unwrap_or_default()
+    }
+
     /// Replaces all waits.
     pub fn set(&self, waits: impl IntoIterator<Item = Wait>) {
         let mut known = self.known.lock();

@@ -2,7 +2,7 @@
 
 use super::Produce;
 use bytes::Bytes;
-use imprint_client::{KEY_HEADER, NewMessage};
+use imprint_client::KEY_HEADER;
 use imprint_node_base::{
     failure::{Failure, Reason},
     request::CallContext,
@@ -12,6 +12,7 @@ use imprint_proto::{
         BatchBuilder, BuildError, Message,
         user_headers::{HeaderValue, UserHeader},
     },
+    kafka::{EXTRA_HEADER, ExtraBuilder},
     v1,
 };
 use std::collections::HashMap;
@@ -19,8 +20,7 @@ use std::collections::HashMap;
 /// A message that the node puts into a batch for its client.
 #[derive(Clone, Copy)]
 pub struct Draft<'a> {
-    /// Empty for none.
-    pub key: &'a [u8],
+    pub key: Option<&'a [u8]>,
     pub payload: &'a [u8],
     pub headers: &'a HashMap<String, String>,
     pub tombstone: bool,
@@ -34,7 +34,7 @@ impl Produce {
         context: &CallContext,
     ) -> Result<v1::SendResponse, Failure> {
         let batch = self.build(request.messages.iter().map(|message| Draft {
-            key: message.key.as_bytes(),
+            key: Some(message.key.as_bytes()).filter(|key| !key.is_empty()),
             payload: message.text.as_bytes(),
             headers: &message.headers,
             tombstone: message.tombstone,
@@ -70,6 +70,7 @@ impl Produce {
                 HeaderValue::String(key) => key,
                 _ => "",
             });
+            let mut extra = ExtraBuilder::default();
             if message.tombstone {
                 if !message.payload.is_empty() {
                     return Err(Failure::invalid(
@@ -77,11 +78,16 @@ impl Produce {
                         "a tombstone cannot have a text",
                     ));
                 }
-                headers.insert(0, NewMessage::tombstone_header());
+                extra.null_value();
             }
-            if !message.key.is_empty() {
-                let key = HeaderValue::Raw(message.key);
-                headers.insert(0, UserHeader::new(KEY_HEADER, key));
+            if message.key == Some(&[]) {
+                extra.empty_key();
+            }
+            let extra = extra.build();
+            for (name, value) in [(EXTRA_HEADER, extra.as_deref()), (KEY_HEADER, message.key)] {
+                if let Some(value @ [_, ..]) = value {
+                    headers.insert(0, UserHeader::new(name, HeaderValue::Raw(value)));
+                }
             }
             let message = Message {
                 id: u128::from_le_bytes(id),

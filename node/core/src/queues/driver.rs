@@ -23,7 +23,7 @@ use tokio::{
 };
 
 /// The deadline of one attempt, and the pause after a failed one.
-pub(super) const ATTEMPT: Duration = Duration::from_secs(5);
+pub(crate) const ATTEMPT: Duration = Duration::from_secs(5);
 const BACKOFF: Duration = Duration::from_millis(500);
 const SURVEY_EVERY: Duration = Duration::from_secs(5);
 /// Queues whose dead letters are in memory at a time.

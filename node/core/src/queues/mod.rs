@@ -20,6 +20,7 @@ mod delivery;
 mod directors;
 mod dispatcher;
 pub(super) mod driver;
+mod erased;
 mod exchange;
 mod giving_up;
 mod letter_keys;
@@ -36,6 +37,7 @@ pub(super) mod waits;
 mod window;
 
 pub use delivery::Delivery;
+pub(crate) use driver::ATTEMPT as LETTERS_WRITTEN_WITHIN;
 pub use exchange::{QueueFetch, QueueRequest};
 pub use status::QueueDetail;
 pub(crate) use status::QueueStatus;

@@ -3,7 +3,7 @@
 
 use super::patrol::{DutyError, Visit};
 use imprint_node_state::{
-    backend::{IsWanted, ReadError, Replica},
+    backend::{History, IsWanted, ProposeError, ReadError, Replica},
     controller::settings::{IDLE_SEGMENT_SPAN_US, TopicSettings},
     retention::expiry,
 };
@@ -22,6 +22,14 @@ pub(super) enum Roll {
 pub(super) struct Adoption {
     /// The first offset of the active segment, and its server time.
     first_stamp: Option<(u64, u64)>,
+}
+
+impl Visit<'_> {
+    pub async fn close_active_segment(&self, history: &dyn History) -> Result<(), ProposeError> {
+        let roll = expiry::close_active_segment(self.replica.as_ref(), &self.topic.settings);
+        let group = history.local_journal().group();
+        self.core.node.mirrors.between_appends(group, roll).await
+    }
 }
 
 impl Adoption {
@@ -54,11 +62,7 @@ impl Adoption {
             }
         };
         if is_roll_due && is_wanted() {
-            let roll = expiry::close_active_segment(replica, settings);
-            core.node
-                .mirrors
-                .between_appends(history.local_journal().group(), roll)
-                .await?;
+            visit.close_active_segment(history).await?;
         }
         // A pass over a part of the backlog would keep records that the next one must read and copy again.
         let end = replica.offsets().commit;

@@ -46,6 +46,8 @@ pub(super) enum DutyError {
     Compress(StepError),
     #[error(transparent)]
     Tier(#[from] TierError),
+    #[error("{0}")]
+    Erase(String),
 }
 
 impl DutyError {
@@ -109,6 +111,11 @@ pub(super) trait Duty: Default + Send + 'static {
         may_have_objects(settings)
     }
 
+    /// Narrows [`Duty::covers`] by the controller's state.
+    fn has_work(_state: &ControllerState, _topic: &TopicRecord) -> bool {
+        true
+    }
+
     /// Called on every round, also with the partitions whose last visit still waits or runs. It must use only memory.
     fn observe(_core: &Core, _visits: &Visits<'_>) {}
 
@@ -149,7 +156,7 @@ impl<D: Duty> Memory<D> {
 
 fn visits<'a, D: Duty>(core: &'a Core, state: &ControllerState) -> Visits<'a> {
     let (mut visits, topics) = (BTreeMap::new(), state.topics.values());
-    for topic in topics.filter(|topic| D::covers(&topic.settings)) {
+    for topic in topics.filter(|topic| D::covers(&topic.settings) && D::has_work(state, topic)) {
         for (index, partition) in (0..).zip(&topic.partitions) {
             let group = GroupId(partition.partition_id);
             if let Some(replica) = core.parts.replicas.get(group)
@@ -186,7 +193,7 @@ pub(super) async fn patrol<D: Duty>(core: &Core) {
             state
                 .topics
                 .values()
-                .any(|topic| D::covers(&topic.settings))
+                .any(|topic| D::covers(&topic.settings) && D::has_work(state, topic))
         })
         .await
         .is_err()

@@ -91,6 +91,8 @@ pub async fn take(client: &Client, lacks: &mut Lacks) -> Result<(Manifest, u64),
         schemas_base64: STANDARD.encode(prost::Message::encode_to_vec(&schemas)),
         topics: topics.into_values().collect(),
         lacks: Vec::new(),
+        erasures: Default::default(),
+        checked: Default::default(),
     };
     Ok((manifest, checkpoint.timestamp_us))
 }

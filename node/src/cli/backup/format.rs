@@ -3,7 +3,7 @@
 //! Every object is written once, and its name holds its digest. So a listing tells what an interrupted run has stored, and runs
 //! cannot overwrite each other's work.
 
-use super::queue_features::QueueFeatures;
+use super::{erasures, queue_features::QueueFeatures, recheck::Checked};
 use bytes::Bytes;
 use imprint_mirror::signed_offset;
 use imprint_node_base::version::{KEPT_JOBS, KEY_ORDER};
@@ -25,6 +25,8 @@ const KAFKA_OFFSETS_FORMAT: u32 = 4;
 const KEY_ORDER_FORMAT: u32 = 5;
 /// Adds the messages that queues keep.
 const KEPT_FORMAT: u32 = 6;
+/// Adds the record of erased keys.
+const ERASURES_FORMAT: u32 = 7;
 pub const DATA: &str = "data";
 pub const MANIFESTS: &str = "manifests";
 /// Has the manifests of backups that lack something. Older releases do not look there.
@@ -46,7 +48,7 @@ pub enum Damage {
     #[error("the file's content does not match its name")]
     Name,
     #[error(
-        "the backup has format {0}, and this release reads formats {PLAIN_FORMAT} to {KEPT_FORMAT}"
+        "the backup has format {0}, and this release reads formats {PLAIN_FORMAT} to {ERASURES_FORMAT}"
     )]
     Format(u32),
     #[error("the chunks of partition id {0} do not cover its offsets")]
@@ -80,6 +82,10 @@ pub struct Manifest {
     /// What could not be read, each with the reason. A partition that was not copied is empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lacks: Vec<String>,
+    #[serde(default, skip_serializing_if = "erasures::Saved::is_empty")]
+    pub erasures: erasures::Saved,
+    #[serde(default, skip_serializing_if = "Checked::is_empty")]
+    pub checked: Checked,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -224,6 +230,7 @@ impl Manifest {
             groups.any(|(name, offsets)| name.is_empty() || offsets.iter().any(is_signed));
         let features = QueueFeatures::of(self);
         self.format = match needs_format_2 {
+            _ if !self.erasures.is_empty() => ERASURES_FORMAT,
             _ if features.includes(KEPT_JOBS) => KEPT_FORMAT,
             _ if features.includes(KEY_ORDER) => KEY_ORDER_FORMAT,
             _ if needs_format_4 => KAFKA_OFFSETS_FORMAT,
@@ -251,7 +258,7 @@ impl Manifest {
         }
         check_digest(bytes, id.digest)?;
         let AnyFormat { format } = serde_json::from_slice(bytes)?;
-        if !(PLAIN_FORMAT..=KEPT_FORMAT).contains(&format) {
+        if !(PLAIN_FORMAT..=ERASURES_FORMAT).contains(&format) {
             return Err(Damage::Format(format));
         }
         let manifest: Self = serde_json::from_slice(bytes)?;
@@ -398,7 +405,7 @@ mod tests {
 
     #[test]
     fn a_later_format_is_named_whatever_its_fields() {
-        let bytes = br#"{"format": 7}"#;
+        let bytes = br#"{"format": 8}"#;
         let id = BackupId {
             time: Timestamp::UNIX_EPOCH,
             digest: xxh3_64(bytes),
@@ -407,7 +414,7 @@ mod tests {
         assert_eq!(BackupId::from_path(&id.path()), Some(id));
         assert!(matches!(
             Manifest::decode(id, bytes),
-            Err(Damage::Format(7))
+            Err(Damage::Format(8))
         ));
         assert!(matches!(
             Manifest::decode(id, b"{}"),

@@ -7,6 +7,7 @@
 mod archive;
 mod checkpoint;
 mod copy;
+mod erasures;
 mod expiry;
 mod fill;
 mod format;
@@ -16,6 +17,7 @@ mod meter;
 mod prune;
 mod queue_features;
 mod queue_settings;
+mod recheck;
 pub mod restore;
 mod restore_topic;
 mod schemas;
@@ -32,7 +34,7 @@ pub use store::{StoreArgs, origin};
 use super::{context::Context, exit::CliError, output, units};
 use clap::Args;
 use copy::PartitionCopy;
-use format::{BackupId, Manifest, Partition, Topic};
+use format::{BackupId, Chunk, Manifest, Partition, Topic};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use generations::Generations;
 use imprint_client::{Client, Code};
@@ -43,7 +45,10 @@ use lacks::Lacks;
 use meter::Meter;
 use prune::{may_prune, prune};
 use serde_json::{Value, json};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 use store::{Mode, Store};
 use tokio::sync::Semaphore;
 
@@ -78,9 +83,21 @@ pub struct BackupArgs {
 pub async fn run(context: &Context, args: BackupArgs) -> Result<(), CliError> {
     let store = Store::open(&args.destination, &args.store, Mode::Write)?;
     let newest = store.backups().await?.pop_last();
+    let earlier = match newest {
+        Some(id) => store.manifest(id).await.ok(),
+        None => None,
+    };
+    let checked = earlier
+        .map(|it| it.checked)
+        .unwrap_or_default()
+        .run(&store)
+        .await?;
+    // Before the generations are listed, which decide what is reused.
+    let erasures = erasures::Saved::export(&context.client.backups()).await?;
     let mut backup = Backup {
         client: &context.client,
         store: &store,
+        damaged: &checked.damaged,
         max_rate: args.max_rate,
         generations: Generations::pause(&context.client.backups()).await?,
         copied: 0,
@@ -92,7 +109,8 @@ pub async fn run(context: &Context, args: BackupArgs) -> Result<(), CliError> {
         .end_pause(&context.client.backups())
         .await;
     let ((mut manifest, time_us), copied) = (result?, backup.copied);
-    manifest.lacks = backup.lacks.lines();
+    (manifest.lacks, manifest.erasures) = (backup.lacks.lines(), erasures);
+    manifest.checked = checked.clone();
 
     let stored = store.chunks().await?;
     if let Some(gone) = manifest.chunks().find(|chunk| !stored.contains(chunk)) {
@@ -143,6 +161,7 @@ fn time_after(time_us: u64, newest: Option<BackupId>) -> Timestamp {
 struct Backup<'a> {
     client: &'a Client,
     store: &'a Store,
+    damaged: &'a BTreeSet<Chunk>,
     max_rate: u64,
     generations: Generations,
     /// Bytes, over all attempts.
@@ -175,13 +194,22 @@ impl Backup<'_> {
     async fn attempt(&mut self) -> Result<(Manifest, u64), CliError> {
         let (client, store, generations) = (self.client, self.store, &self.generations);
         let (backups, max_rate, copied) = (client.backups(), self.max_rate, &mut self.copied);
-        let lacks = &mut self.lacks;
+        let (lacks, damaged) = (&mut self.lacks, self.damaged);
         let copy = async move {
             let (mut manifest, time_us) = checkpoint::take(client, lacks).await.map_err(too_old)?;
             store.claim(&manifest.cluster_id).await?;
             store.remove_temporary_files();
             let meter = Meter::new("copied", manifest.offsets(), max_rate);
-            let result = copy_all(client, store, &mut manifest, generations, &meter, lacks).await;
+            let stored = &store.chunks().await? - damaged;
+            let result = copy_all(
+                client,
+                (store, &stored),
+                &mut manifest,
+                generations,
+                &meter,
+                lacks,
+            )
+            .await;
             *copied += meter.finish();
             result.map(|()| (manifest, time_us))
         };
@@ -196,14 +224,13 @@ impl Backup<'_> {
 /// Fills in the manifest's chunks.
 async fn copy_all(
     client: &Client,
-    store: &Store,
+    (store, stored): (&Store, &BTreeSet<Chunk>),
     manifest: &mut Manifest,
     generations: &Generations,
     meter: &Meter,
     lacks: &mut Lacks,
 ) -> Result<(), CliError> {
     let client = &client.backups().reader();
-    let stored = &store.chunks().await?;
     let uploads = &Arc::new(Semaphore::new(UPLOADS_AT_A_TIME));
     let copies = manifest.partitions().map(|(topic, index, partition)| {
         let copy = PartitionCopy {

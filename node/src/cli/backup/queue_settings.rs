@@ -17,8 +17,8 @@ const MAX_NAMED: usize = 10;
 
 #[derive(Debug, Clone, Args)]
 pub struct IgnoreArgs {
-    /// Restore one topic although some of a queue's settings cannot come with it, or although it gets more readers than its original has
-    #[arg(long, value_name = "FINDING", value_delimiter = ',', value_parser = [QUEUE_SETTINGS, Code::OpensCopy.name()])]
+    /// Restore although erased messages may come back; or one topic although some of a queue's settings cannot come with it, or although it gets more readers than its original has
+    #[arg(long, value_name = "FINDING", value_delimiter = ',', value_parser = [QUEUE_SETTINGS, Code::OpensCopy.name(), Code::BringsBack.name()])]
     ignore: Vec<String>,
 }
 

@@ -1,7 +1,7 @@
 //! `imprint restore`: chooses a backup, checks it and the cluster, and only then fills the cluster.
 
 use super::{
-    expiry,
+    erasures, expiry,
     fill::Fill,
     format::{BackupId, Manifest, Topic},
     meter::Meter,
@@ -108,8 +108,15 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
         let restore = restore_topic::run(context, &store, (id, manifest), args.one, options);
         return Box::pin(restore).await;
     }
-    let (backups, backup_id) = (context.client.backups(), id.to_string());
+    let (backups, backup_id) = (
+        context.client.accepting(&args.one.ignore.codes()).backups(),
+        id.to_string(),
+    );
+    let erased = erasures::Known::of(&store, &manifest).await?;
     let mut begin = dry_run(&backup_id, &manifest)?;
+    begin.backup_us = restore_topic::time_of(id);
+    begin.forgotten_us =
+        erased.unrecorded_us(|name| manifest.topics.iter().any(|it| it.name == name));
     if begin.packed {
         check_takes_packed(&backups, &backup_id).await?;
     }
@@ -148,6 +155,7 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
             .await
             .map_err(too_old)?;
     }
+    erased.import(&backups, None).await?;
     begin.dry_run = false;
     // A topic that was restored on its own may have another cluster's ids.
     begin.first_producer_id = begin.first_producer_id.max(verified.next_producer_id);
@@ -175,7 +183,14 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
         meter.note(&format!("warning: {warning}"));
         warnings.push(warning);
     }
-    backups.finish_restore(&backup_id).await?;
+    let finish = v1::FinishRestoreRequest {
+        backup_id,
+        done_erasures: erased.done,
+    };
+    erasures::finish(&meter, async || {
+        backups.finish_restore_with(finish.clone()).await
+    })
+    .await?;
 
     value["copied_bytes"] = meter.finish().into();
     value["resumed"] = plan.resumed.into();
@@ -332,6 +347,7 @@ fn dry_run(backup_id: &str, manifest: &Manifest) -> Result<v1::BeginRestoreReque
         dry_run: true,
         packed: manifest.has_packed_batches(),
         requires_logins: manifest.requires_logins == Some(true),
+        ..Default::default()
     })
 }
 

@@ -1,7 +1,7 @@
 //! `imprint restore --topic`: one topic of a backup, into a cluster that may be in use.
 
 use super::{
-    expiry,
+    erasures, expiry,
     fill::Fill,
     format::{BackupId, Manifest, Topic},
     meter::Meter,
@@ -51,7 +51,7 @@ pub struct TopicArgs {
     #[arg(long, requires = "topic", conflicts_with_all = ["verify", "offsets", "group"])]
     no_offsets: bool,
     #[command(flatten)]
-    ignore: IgnoreArgs,
+    pub(super) ignore: IgnoreArgs,
 }
 
 impl TopicArgs {
@@ -163,7 +163,10 @@ pub async fn run(
     (max_rate, let_expire): (u64, bool),
 ) -> Result<(), CliError> {
     let backups = context.client.accepting(&args.ignore.codes()).backups();
-    let until_us = args.until_us();
+    let (until_us, erased) = (
+        args.until_us(),
+        erasures::Known::of(store, &manifest).await?,
+    );
     let topic = &mut manifest.topics[0];
     let original_name = topic.name.clone();
     let mut source = format!("--backup {id} --topic {}", topic.name);
@@ -179,7 +182,9 @@ pub async fn run(
         source: source.clone(),
         topic: Some(to_wire(topic)),
         dry_run: true,
-        original_name,
+        backup_us: time_of(id),
+        forgotten_us: erased.unrecorded_us(|name| name == original_name),
+        original_name: original_name.clone(),
         requires_logins: manifest.requires_logins == Some(true),
         ..Default::default()
     };
@@ -227,6 +232,9 @@ pub async fn run(
         output::say(&format!("warning: {warning}"));
     }
 
+    erased
+        .import(&backups, Some((&original_name, &name)))
+        .await?;
     request.dry_run = false;
     let meter = Meter::new("restored", manifest.bytes(), max_rate);
     let begun = begin(&backups, request).await?;
@@ -244,7 +252,15 @@ pub async fn run(
         queues.check(&begun, &args.ignore)?;
         let is_filled = fill.run(&manifest).await?.is_empty();
         if is_filled {
-            backups.finish_topic_restore(&name, topic_id).await?;
+            let finish = v1::FinishTopicRestoreRequest {
+                topic: name.clone(),
+                topic_id,
+                done_erasures: erased.done.clone(),
+            };
+            erasures::finish(&meter, async || {
+                backups.finish_topic_restore_with(finish.clone()).await
+            })
+            .await?;
         }
         Ok::<_, CliError>(is_filled)
     };
@@ -292,7 +308,7 @@ async fn begin(
     }
 }
 
-fn time_of(id: BackupId) -> u64 {
+pub(super) fn time_of(id: BackupId) -> u64 {
     id.time.as_microsecond().max(0).cast_unsigned()
 }
 

@@ -64,7 +64,7 @@ pub enum TopicCommand {
     Trim(trim::TrimArgs),
     /// Compact a topic now, including its active segments
     Compact(compact::CompactArgs),
-    /// Permanently remove a key's values from a compacted topic, on every node and in the bucket
+    /// Permanently remove a key's messages from topics, on every node and in the bucket
     Erase(erase::EraseArgs),
     /// List a topic's erasures, and what they wait for
     Erasures(erase::ErasuresArgs),

@@ -18,7 +18,10 @@ use imprint_proto::{
     ids::{GroupId, NodeId, ReplicaId},
     v1::AbortedTransaction,
 };
-use imprint_raft::consensus::{Machine, history::ErasureProof};
+use imprint_raft::consensus::{
+    Machine,
+    history::{ErasurePass, ErasureProof},
+};
 pub use imprint_raft::consensus::{Proposed, ReplicationProgress};
 pub use imprint_raft::journal::ProducerRefusal;
 use imprint_raft::journal::{StampedRead, TransactionRefusal};
@@ -363,7 +366,7 @@ pub trait Replicas: Send + Sync {
     /// See [`imprint_raft::consensus::history::confirm_erasure`].
     async fn confirm_erasure(
         &self,
-        ends: &BTreeMap<u64, u64>,
+        passes: &BTreeMap<u64, ErasurePass>,
         replicas: &BTreeMap<u64, u64>,
     ) -> std::io::Result<ErasureProof>;
 }

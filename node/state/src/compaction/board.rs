@@ -34,7 +34,7 @@ pub struct Board {
     /// Until then a backup pauses compaction on this node.
     paused_until: Mutex<Option<Instant>>,
     /// The node runs with `storage.pause_cleanup`.
-    pub(super) is_held: bool,
+    is_held: bool,
     pub passes: AtomicU64,
     pub failures: AtomicU64,
     pub read_bytes: AtomicU64,
@@ -58,6 +58,14 @@ impl Board {
     pub fn is_paused(&self) -> bool {
         let until = *self.paused_until.lock();
         until.is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Why this node rewrites no files now, if it does not.
+    pub fn why_held(&self) -> Option<&'static str> {
+        match self.is_held {
+            true => Some("the node has storage.pause_cleanup"),
+            false => self.is_paused().then_some("a backup is running"),
+        }
     }
 
     pub fn update<T>(&self, group: GroupId, change: impl FnOnce(&mut Status) -> T) -> T {

@@ -13,7 +13,10 @@ use super::{
     KeyMap, PassError,
     inputs::{Input, Job},
 };
-use crate::retention::{Now, is_expired};
+use crate::{
+    controller::erasures::Marks,
+    retention::{Now, is_expired},
+};
 use imprint_proto::compaction::{Record, for_each_record};
 use imprint_raft::{journal::history::Manifest, planted::Bug};
 use parking_lot::Mutex;
@@ -69,7 +72,33 @@ impl Job for Scan {
     }
 }
 
-pub(super) enum BatchFate {
+/// What a rewrite keeps.
+pub trait Judge: Send + Sync {
+    fn of_batch(&self, input: &Input) -> BatchFate;
+    /// For a committed record of `input`.
+    fn of_record(&self, input: &Input, record: Record<'_>) -> RecordFate;
+}
+
+/// An erasure's: all other batches keep their bytes. An aborted one goes whole, since its other records would become visible.
+impl Judge for Marks {
+    fn of_batch(&self, input: &Input) -> BatchFate {
+        match self.touches(&input.batch) {
+            Ok(false) => BatchFate::Copy,
+            _ if input.is_aborted => BatchFate::Remove,
+            // The filter meets an error again.
+            _ => BatchFate::Filter,
+        }
+    }
+
+    fn of_record(&self, input: &Input, record: Record<'_>) -> RecordFate {
+        match self.covers(&input.batch, &record) {
+            true => RecordFate::Remove,
+            false => RecordFate::Keep,
+        }
+    }
+}
+
+pub enum BatchFate {
     Copy,
     Remove,
     /// Each record has its own.
@@ -77,7 +106,7 @@ pub(super) enum BatchFate {
 }
 
 #[derive(PartialEq, Eq)]
-pub(super) enum RecordFate {
+pub enum RecordFate {
     Keep,
     Remove,
     /// Removed although it is the last of its key: a tombstone.
@@ -100,7 +129,13 @@ impl Fates {
         *self.first_tombstone.lock()
     }
 
-    pub(super) fn of_batch(&self, input: &Input) -> BatchFate {
+    fn is_last(&self, offset: u64) -> bool {
+        offset + 1 == self.manifest.end() && !Bug::DropLastMarker.is_planted()
+    }
+}
+
+impl Judge for Fates {
+    fn of_batch(&self, input: &Input) -> BatchFate {
         let offset = input.batch.base_offset();
         match input.batch.marker() {
             _ if offset >= self.map_end => BatchFate::Copy,
@@ -113,8 +148,7 @@ impl Fates {
         }
     }
 
-    /// For a committed record of `input`.
-    pub(super) fn of_record(&self, input: &Input, record: Record<'_>) -> RecordFate {
+    fn of_record(&self, input: &Input, record: Record<'_>) -> RecordFate {
         let offset = record.offset;
         if offset < self.manifest.log_start {
             return RecordFate::Remove;
@@ -141,10 +175,6 @@ impl Fates {
         let mut first = self.first_tombstone.lock();
         *first = Some(first.map_or(offset, |first| first.min(offset)));
         RecordFate::Keep
-    }
-
-    fn is_last(&self, offset: u64) -> bool {
-        offset + 1 == self.manifest.end() && !Bug::DropLastMarker.is_planted()
     }
 }
 

@@ -1,7 +1,10 @@
 //! Reads history files for a stage of a pass, a slice at a time.
 
 use super::PassError;
-use imprint_proto::batch::{PackedError, StampedBatch};
+use imprint_proto::{
+    batch::{PackedError, StampedBatch, TransactionFilter},
+    v1::AbortedTransaction,
+};
 use imprint_raft::journal::{
     AbortedRange, Journal,
     history::{Row, RowReader},
@@ -48,6 +51,26 @@ pub struct Slice {
 }
 
 impl Slice {
+    /// For batches that were read from the log, with the aborted transactions that overlap them.
+    pub fn of(batches: Vec<StampedBatch>, aborted: Vec<AbortedTransaction>) -> Self {
+        let ranges = Vec::from_iter(aborted.iter().map(|one| AbortedRange {
+            producer_id: one.producer_id,
+            first_offset: one.first_offset,
+            marker_offset: one.marker_offset,
+        }));
+        let filter = TransactionFilter::new(aborted);
+        let input = |batch: StampedBatch| Input {
+            is_aborted: batch.marker().is_none() && !filter.shows(&batch),
+            batch,
+        };
+        Self {
+            aborted: ranges,
+            bytes: batches.iter().map(StampedBatch::len).sum(),
+            batches: batches.into_iter().map(input).collect(),
+            ends_file: false,
+        }
+    }
+
     /// Blocks.
     pub fn feed(self, job: &mut impl Job) -> Result<ControlFlow<()>, PassError> {
         job.take_aborted(&self.aborted);

@@ -21,7 +21,7 @@ mod rewrite;
 pub use backlog::{Backlog, DuePass, bytes_of};
 pub use board::{Board, IN_BUCKET, Progress};
 pub use fates::{Fates, Scan, Survey};
-pub use inputs::{Inputs, Job};
+pub use inputs::{Inputs, Job, Slice};
 pub use key_map::KeyMap;
 pub use rewrite::Rewrite;
 
@@ -73,11 +73,7 @@ pub fn why_paused(
         Some("the topic is being restored")
     } else if state.awaits_cleanup_policy(topic) {
         Some("the source has changed its cleanup policy; see `imprint mirror accept`")
-    } else if board.is_held {
-        Some("the node has storage.pause_cleanup")
-    } else if board.is_paused() {
-        Some("a backup is running")
     } else {
-        None
+        board.why_held()
     }
 }

@@ -2,8 +2,8 @@
 //! mistake.
 
 use super::{
-    Fates, PassError,
-    fates::{BatchFate, RecordFate},
+    PassError,
+    fates::{BatchFate, Judge, RecordFate},
     inputs::{Input, Job},
 };
 use imprint_proto::{
@@ -17,7 +17,7 @@ use imprint_raft::{
 use std::{error::Error, io, ops::ControlFlow, sync::Arc};
 
 pub struct Rewrite {
-    fates: Arc<Fates>,
+    fates: Arc<dyn Judge>,
     rewriter: Rewriter,
     output: FileWriter,
     /// The aborted transactions of the inputs so far.
@@ -28,7 +28,7 @@ pub struct Rewrite {
 
 impl Rewrite {
     /// For inputs that begin at offset `from`.
-    pub fn new(fates: Arc<Fates>, output: FileWriter, group: u64, from: u64) -> Self {
+    pub fn new(fates: Arc<dyn Judge>, output: FileWriter, group: u64, from: u64) -> Self {
         Self {
             fates,
             rewriter: Rewriter::new(group, from),

@@ -96,6 +96,8 @@ pub(super) const MUTATIONS: &[Handler] = &[
     // 280 to 299: erasures.
     Handler::of::<super::erasures::BeginErasure>(),
     Handler::of::<super::erasures::FinishErasure>(),
+    Handler::of::<super::erasures::StartErasure>(),
+    Handler::of::<super::erasures::ImportErasures>(),
     // 300 to 319: commands around others.
     Handler::of::<super::judged::Judged>(),
 ];

@@ -89,14 +89,19 @@ macro_rules! with_forwarded_calls {
                 { Box::pin(core.admin.give_up_history(r, context)).await?, rights request }
             SampleCompression = 83, sample_compression(envelope ReplicaQuery => proto v1::CompressionSample)
                 { Box::pin(core.admin.sample_here(&*replica(core, r.partition_id)?)).await, rights none }
-            SearchKey = 84, search_key(envelope KeySearch => envelope KeySearched)
-                { Box::pin(core.admin.search_forwarded(&r, context)).await?, rights none }
-            ConfirmErasure = 85, confirm_erasure(envelope ErasureQuery => envelope ErasureReply)
-                { Box::pin(core.admin.confirm_erasure_here(&r, context)).await?, rights none }
+            // Release 0.1.9 has used 84 and 85.
             SweepErased = 86, sweep_erased(envelope ReplicaQuery => empty ())
                 { Box::pin(core.admin.sweep_erased_here(replica(core, r.partition_id)?, r.partition_id, context)).await?, rights none }
             ListErasures = 87, list_erasures(proto v1::ListErasuresRequest => proto v1::ListErasuresResponse)
                 { Box::pin(core.admin.list_erasures(r, context)).await?, rights request }
+            SearchKey = 88, search_key(envelope KeyQuery => envelope KeyMatches)
+                { Box::pin(core.admin.search_forwarded(&r, context)).await?, rights none }
+            ReportPass = 89, report_pass(envelope ReplicaQuery => envelope PassReport)
+                { core.admin.report_pass_here(replica(core, r.partition_id)?.as_ref(), r.partition_id)?, rights none }
+            ConfirmErasure = 96, confirm_erasure(envelope ProofQuery => envelope ProofReply)
+                { Box::pin(core.admin.confirm_erasure_here(&r, context)).await?, rights none }
+            ForgetBatches = 97, forget_batches(empty () => empty ())
+                { Box::pin(core.queues.forget_batches(context)).await?, rights none }
             ProbeBucket = 90, probe_bucket(envelope BucketProbe => empty ())
                 { Box::pin(core.admin.probe_here(&r, context)).await?, rights SetTieringRequest }
             PurgeObjects = 91, purge_objects(envelope PurgePartition => proto v1::PurgeTieringResponse)

@@ -99,6 +99,7 @@ envelope_union! {
         12 => SetOrder(SetOrder),
         13 => Retry(RetryKept),
         14 => Fence(FenceQueues),
+        15 => Erased(ErasedMessages),
     }
 }
 
@@ -263,6 +264,14 @@ envelope! {
     pub struct RetryKept: version 0, compat 0 {
         /// First retries all kept messages.
         begins: bool,
+    }
+}
+
+envelope! {
+    /// The log has no message in these ranges, so none there waits or is kept. From logical version 10.
+    #[derive(Debug, Clone, PartialEq)]
+    pub struct ErasedMessages: version 0, compat 0 {
+        ranges: Vec<(u64, u64)>,
     }
 }
 

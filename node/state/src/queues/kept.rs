@@ -57,8 +57,7 @@ impl KeptSet {
     }
 
     pub fn first(&self) -> Option<u64> {
-        let (index, word) = self.words.first_key_value()?;
-        Some((index.saturating_mul(WORD)).saturating_add(word.trailing_zeros().into()))
+        self.first_from(0)
     }
 
     pub fn count(&self, offsets: Range<u64>) -> u64 {
@@ -66,6 +65,14 @@ impl KeptSet {
         words
             .map(|(index, word)| u64::from((word & mask(*index, &offsets)).count_ones()))
             .sum()
+    }
+
+    fn first_from(&self, offset: u64) -> Option<u64> {
+        let rest = offset..u64::MAX;
+        self.words_of(&rest).find_map(|(index, word)| {
+            let first = (word & mask(*index, &rest)).lowest_one()?;
+            Some(index.saturating_mul(WORD).saturating_add(first.into()))
+        })
     }
 
     fn words_of(&self, offsets: &Range<u64>) -> impl Iterator<Item = (&u64, &u64)> + use<'_> {
@@ -159,6 +166,16 @@ impl Queue {
     /// The log must have the offsets from here on.
     pub fn first_needed(&self) -> u64 {
         (self.kept.first()).map_or(self.start, |first| first.min(self.start))
+    }
+
+    /// The first offset from `offset` on that is kept, or in flight and not finished.
+    pub fn next_unfinished(&self, offset: u64) -> Option<u64> {
+        let mut open = self
+            .ranges()
+            .filter(|(offsets, span)| offsets.end > offset && span.phase != Phase::Done);
+        let kept = [&self.kept.resting, &self.kept.retried].map(|set| set.first_from(offset));
+        let open = open.next().map(|(offsets, _)| offsets.start.max(offset));
+        kept.into_iter().chain([open]).flatten().min()
     }
 
     /// Keeps a span that has had its last delivery. Returns false if it needs another: because nothing more can be kept, or because

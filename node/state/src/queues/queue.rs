@@ -331,6 +331,11 @@ impl Queue {
                     .for_each(|span| span.enter(Phase::Available));
             }
             QueueChange::Trim(trim) => self.trim(trim.log_start),
+            QueueChange::Erased(erased) => {
+                for (from, to) in &erased.ranges {
+                    self.pass_removed(*from..*to);
+                }
+            }
             QueueChange::DeadLettered(written) => self.finish_dead_letters(written, on),
             QueueChange::Retry(retry) => {
                 if retry.begins {
@@ -518,11 +523,6 @@ impl Queue {
         self.trimmed = self.trimmed.saturating_add(self.overtaken(log_start));
         // These are not counted as trimmed, which would stop the workers.
         self.dropped = self.dropped.saturating_add(self.kept.count(0..log_start));
-        // A removed message must not hold its key, and which key that is, is not known.
-        if self.kept.holds_keys() && self.kept.resting.count(0..log_start) > 0 {
-            self.kept.retry();
-        }
-        self.kept.remove(0..log_start);
         if log_start > self.end() {
             self.spans.push(Span::undelivered(log_start));
             if self.is_local() {
@@ -530,12 +530,20 @@ impl Queue {
             }
             self.epoch = 0;
         }
-        let below = self.split_at(log_start);
-        for span in self.spans[..below]
-            .iter_mut()
-            .filter(|span| span.awaits_delivery())
-        {
-            span.enter(Phase::Done);
+        self.pass_removed(0..log_start);
+    }
+
+    /// Finishes the kept and the waiting messages among offsets that the log no longer has.
+    fn pass_removed(&mut self, offsets: Range<u64>) {
+        // A removed message must not hold its key, and which key that is, is not known.
+        if self.kept.holds_keys() && self.kept.resting.count(offsets.clone()) > 0 {
+            self.kept.retry();
+        }
+        self.kept.remove(offsets.clone());
+        for at in self.isolate(offsets) {
+            if self.spans[at].awaits_delivery() {
+                self.spans[at].enter(Phase::Done);
+            }
         }
     }
 

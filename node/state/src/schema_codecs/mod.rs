@@ -117,6 +117,11 @@ impl Codec {
         })
     }
 
+    /// What a record has of `encoded` if a header names its schema.
+    pub fn body_of<'a>(&self, encoded: &'a [u8]) -> Option<&'a [u8]> {
+        self.schema.body_of(Framed::of(encoded, None)?)
+    }
+
     /// `message` names Protobuf's message type.
     pub fn encode(
         &self,

@@ -22,7 +22,7 @@ fn only_the_partitions_with_a_value_get_a_tombstone_whoever_placed_it() {
     assert_eq!(erased["state"], "done");
     assert_eq!(erased["tombstones"], 2);
     let copies = erased["unreached"].to_string();
-    assert!(copies.contains("may read it: dead"), "{copies}");
+    assert_eq!(erased["found"]["value"], 2, "{erased}");
     assert!(copies.contains("backups") && !copies.contains("bucket"));
     for (key, tombstones) in [("--key-base64 /w==", 1), ("--key person", 0)] {
         let erased = live.json(&format!("topic erase t {key} --wait -y"));
@@ -55,11 +55,9 @@ fn nothing_is_written_where_an_erasure_or_a_tombstone_would_not_work() {
     live.ok("topic create log");
     live.ok("topic create guarded --set cleanup.policy=compact --set protected=true");
     for (line, text) in [
-        ("topic erase log --key k -y", "imprint topic trim log"),
         ("produce log -K : -Z", "imprint topic trim log"),
         ("topic erase guarded --key k -y", "TOPIC_PROTECTED"),
         ("topic erase guarded --key k", "--yes is required"),
-        ("topic erase guarded --key= -y", "the key is empty"),
         ("topic erase guarded --key-base64 ! -y", "--key-base64"),
         ("topic erasures guarded --id 1", "no erasure 1"),
     ] {

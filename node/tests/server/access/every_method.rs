@@ -47,7 +47,7 @@ fn rule(service: &str, method: &str) -> Option<&'static [Need]> {
         ("Operations", "EraseKey") => &[(Admin, Topic)],
         ("Operations", "ListErasures") => &[(Describe, Topic)],
         ("Operations", "PollVerification" | "VerifyObjects") => &[(Admin, Topic)],
-        ("Backup", "PauseCompaction" | "GetCheckpoint" | "ExportOffsets") => &[(Backup, Cluster)],
+        ("Backup", "PauseCompaction" | "GetCheckpoint" | "ExportOffsets" | "ExportErasures") => &[(Backup, Cluster)],
         ("Tenant", "ListTenants") => &[(Describe, Cluster)],
         ("Tenant", "SetTenant" | "DeleteTenant") => &[(Admin, Cluster)],
         // A sample file has users, and a sample step deletes one.

@@ -49,7 +49,7 @@ impl Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_erasure_waits_for_a_transaction_and_the_minimum_lag_and_spares_later_values() {
+async fn an_erasure_waits_for_a_transaction_but_no_minimum_lag_and_spares_later_values() {
     let cluster = Cluster::with_secret(&[("cleanup_policy", "compact")]).await;
     let mut producer = start(&cluster.client, "open").await;
     let message = NewMessage {
@@ -66,14 +66,10 @@ async fn an_erasure_waits_for_a_transaction_and_the_minimum_lag_and_spares_later
     cluster
         .wait_erasure(id, running, "a transaction is open")
         .await;
+    assert!(!cluster.files_with_secret().is_empty());
     producer.abort().await.unwrap();
     producer.close().await.unwrap();
-    cluster
-        .wait_erasure(id, running, "min_compaction_lag_ms")
-        .await;
-    assert!(!cluster.files_with_secret().is_empty());
 
-    cluster.alter(&[("min_compaction_lag_ms", "0")]).await;
     cluster.wait_erasure(id, ErasureState::Done, "").await;
     let left = cluster.files_with_secret();
     assert!(left.is_empty(), "{left:?}");
@@ -118,28 +114,19 @@ async fn an_erasure_waits_for_a_node_whose_replica_has_moved_away_and_covers_tri
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_erasure_is_refused_while_segments_are_in_the_bucket_and_stops_with_its_topic() {
+async fn an_erasure_rewrites_a_segment_that_only_the_bucket_has_and_stops_with_its_topic() {
     let cluster = Cluster::with_secret(&[("segment_bytes", "65536")]).await;
     cluster.set_bucket();
     let end = cluster.tier_all().await.end_offset;
-    cluster
-        .alter(&[("tiered", "false"), ("cleanup_policy", "compact")])
-        .await;
-    let admin = cluster.client.admin();
-    let refused = admin.erase_key("t", KEY.as_bytes()).await.unwrap_err();
-    assert!(refused.message().contains("in the bucket"), "{refused}");
-    assert_eq!(cluster.partition().await.end_offset, end);
-
-    cluster.imprint("topic trim t --before end -y").unwrap();
     let id = cluster.erase().await;
     cluster
         .wait_erasure(id, ErasureState::Running, "late uploads")
         .await;
+    assert_eq!(read(&cluster.client, "t").await, ["stays"]);
+    assert_eq!(cluster.partition().await.end_offset, end);
+
     cluster.imprint("topic delete t -y").unwrap();
-    cluster
-        .imprint("topic create t --set cleanup_policy=compact")
-        .unwrap();
+    cluster.imprint("topic create t").unwrap();
     let waited = cluster.imprint(&format!("topic erasures t --id {id} --wait"));
     assert!(waited.unwrap_err().contains("the topic was deleted"));
-    assert!(admin.erasures("t").await.unwrap().is_empty());
 }

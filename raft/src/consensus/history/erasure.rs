@@ -1,9 +1,9 @@
-//! Confirms that a node has no record left that compaction has removed below an offset.
+//! Confirms that a node has no record left that a leader's pass has erased.
 //!
 //! | a record's bytes may be in | what shows that they are gone |
 //! |---|---|
-//! | a segment, or the output of its repair | none begins below the offset |
-//! | a history file that the manifest names | a pass has reached the offset, or the first file begins after it |
+//! | a segment, or the output of its repair | none begins below the offset of the pass, and the others had no such record |
+//! | a history file that the manifest names | the manifest is at least as new as after the pass |
 //! | a replaced or temporary history file | there is none |
 //! | the directory of a replica that has moved away | it does not exist |
 //! | the write-ahead log, also in frames that a checkpoint has invalidated | they are zeroed, after the files are gone |
@@ -18,9 +18,23 @@ use super::Directory;
 use crate::consensus::{Group, Groups};
 use crate::datadir::quarantine::Quarantine;
 use crate::disk::{offloaded, parent};
+use crate::journal::LogPos;
 
 /// These share one pass over the write-ahead log. A caller that runs out of time loses the work for no more.
 const GROUPS_AT_A_TIME: usize = 64;
+
+imprint_proto::envelope! {
+    /// What a leader has left of a partition, after it removed the records of its topic's erasures.
+    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+    pub struct ErasurePass: version 0, compat 0 {
+        /// It covers the erasures up to this id.
+        through: u64,
+        /// Only files that begin below this offset had such records.
+        below: u64,
+        /// The last entry of a manifest whose files have none.
+        manifest: Option<LogPos>,
+    }
+}
 
 /// A node's answer about an erasure.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,28 +54,28 @@ pub enum ErasureProof {
 /// What one Raft group's files show.
 enum Files {
     ConfirmedBefore,
-    CompactedBelow(Arc<Group>, u64),
+    Clean(Arc<Group>),
     Deleted,
     Waiting(&'static str),
 }
 
-/// Checks that each Raft group in `ends` has only compacted records below its offset on this node, durably. `replicas` has the ids
+/// Checks that this node has only what the pass of each Raft group has left, durably. `replicas` has the ids
 /// of the replicas that belong here; the other Raft groups must have no files. Repeating it for a confirmed replica is cheap.
 pub async fn confirm_erasure(
     groups: &Groups,
-    ends: &BTreeMap<u64, u64>,
+    passes: &BTreeMap<u64, ErasurePass>,
     replicas: &BTreeMap<u64, u64>,
 ) -> io::Result<ErasureProof> {
-    let (ids, mut waiting) = (Vec::from_iter(ends.keys().copied()), None);
+    let (ids, mut waiting) = (Vec::from_iter(passes.keys().copied()), None);
     for some in ids.chunks(GROUPS_AT_A_TIME) {
-        let (mut to_zero, mut compacted) = (BTreeSet::new(), Vec::new());
+        let (mut to_zero, mut clean) = (BTreeSet::new(), Vec::new());
         for &group in some {
             let replica = replicas.get(&group).copied();
-            match check_files(groups, group, replica, ends[&group]).await? {
+            match check_files(groups, group, replica, passes[&group]).await? {
                 Files::ConfirmedBefore => {}
-                Files::CompactedBelow(replica, offset) => {
+                Files::Clean(replica) => {
                     to_zero.insert(group);
-                    compacted.push((replica, offset));
+                    clean.push((replica, passes[&group].through));
                 }
                 Files::Deleted => _ = to_zero.insert(group),
                 Files::Waiting(why) => {
@@ -82,8 +96,8 @@ pub async fn confirm_erasure(
             };
             offloaded(&groups.io, zero).await??;
         }
-        for (replica, offset) in compacted {
-            replica.history.erased_below.fetch_max(offset, Relaxed);
+        for (replica, id) in clean {
+            replica.history.confirmed_erasure.fetch_max(id, Relaxed);
         }
     }
     if let Some(waiting) = waiting {
@@ -102,7 +116,7 @@ async fn check_files(
     groups: &Groups,
     group: u64,
     replica: Option<u64>,
-    end: u64,
+    pass: ErasurePass,
 ) -> io::Result<Files> {
     if groups.hanging_call(group).is_some() {
         return Ok(Files::Waiting("waits for a disk call"));
@@ -119,22 +133,18 @@ async fn check_files(
     let Some(open) = open.filter(|open| Some(open.replica_id()) == replica) else {
         return Ok(Files::Waiting("is not open"));
     };
-    if open.history.erased_below.load(Relaxed) >= end {
+    if open.history.confirmed_erasure.load(Relaxed) >= pass.through {
         return Ok(Files::ConfirmedBefore);
     }
-    // Read before the manifest: a replica that lacks the offsets may yet get them uncompacted.
-    let high_watermark = open.commit_offset();
-    if high_watermark < end {
+    // A replica that lacks the offsets may yet get them as they were.
+    if open.commit_offset() < pass.below || open.journal.manifest().last < pass.manifest {
         return Ok(Files::Waiting("is catching up"));
     }
-    let manifest = open.journal.manifest();
-    if manifest.first_uncompacted().is_some_and(|at| at < end) {
-        return Ok(Files::Waiting("is not compacted yet"));
-    }
     let directory = Arc::clone(&open.history.directory);
-    let offset = directory.run(Directory::first_uncompacted).await?;
-    Ok(match offset < end {
-        true => Files::Waiting("has not replaced all older files yet"),
-        false => Files::CompactedBelow(open, offset.min(high_watermark)),
-    })
+    Ok(
+        match directory.run(Directory::first_unnamed).await? < pass.below {
+            true => Files::Waiting("has not replaced all older files yet"),
+            false => Files::Clean(open),
+        },
+    )
 }

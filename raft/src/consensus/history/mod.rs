@@ -11,7 +11,7 @@
 //! | `download` | fetches a file from other replicas |
 //! | `rebuild` | derives an index or a compressed file that no other replica has |
 //! | `give_up` | replaces a file that every replica has lost with an empty one |
-//! | `erasure` | confirms that a node has no record left that compaction has removed |
+//! | `erasure` | confirms that a node has no record left that an erasure has removed |
 //! | `proposer` | the few operations of Raft that `History` may use |
 //! | `group` | gives a Raft group its `History` |
 //! | `rpc` | the two requests between replicas |
@@ -46,7 +46,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 pub use directory::Scratch;
-pub use erasure::{ErasureProof, confirm_erasure};
+pub use erasure::{ErasurePass, ErasureProof, confirm_erasure};
 pub use rpc::HistoryState;
 pub use step::StepError;
 pub use tier::{LocalRetention, Swept, TierConfig, TierCounts, TierError, TierStatus};
@@ -113,8 +113,8 @@ pub(super) struct ReplicaHistory {
     pub directory: Arc<Directory>,
     has_copier: AtomicBool,
     rescan_requests: AtomicU64,
-    /// The highest offset for which the replica has confirmed an erasure since it was opened.
-    erased_below: AtomicU64,
+    /// The highest id of an erasure that the replica has confirmed since it was opened.
+    confirmed_erasure: AtomicU64,
     /// Held from before a Prepare until its manifest change has ended.
     change_lock: Arc<tokio::sync::Mutex<()>>,
     /// Held from counting copies until the Commit or membership entry that relies on the count is applied. Holds the last manifest
@@ -143,7 +143,7 @@ impl ReplicaHistory {
             directory,
             has_copier: AtomicBool::new(false),
             rescan_requests: AtomicU64::new(0),
-            erased_below: AtomicU64::new(0),
+            confirmed_erasure: AtomicU64::new(0),
             change_lock: Arc::default(),
             voters_lock: tokio::sync::Mutex::default(),
             copied_bytes: Mutex::default(),

@@ -182,18 +182,6 @@ impl History<'_> {
         };
         self.check_still_wanted(term, &is_wanted)?;
         let before = self.journal.manifest();
-        // While history files are in the bucket, giving up a lost file is the only step that changes batches.
-        let only_compresses = expansion.is_some_and(|plain| step.inputs == [plain.hash]);
-        let rewrites = !step.is_adoption() && step.outputs.iter().any(|row| row.records > 0);
-        let gives_up = || {
-            self.status()
-                .lost
-                .iter()
-                .any(|row| step.inputs == [row.segment.hash])
-        };
-        if rewrites && !only_compresses && before.has_uploads() && !gives_up() {
-            return Err(StepError::NotWanted);
-        }
         before.check_step(&step).map_err(|fault| match fault {
             StepFault::TooManyRows => StepError::TooManyRows,
             _ => StepError::Void,

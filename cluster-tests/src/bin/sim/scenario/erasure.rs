@@ -8,7 +8,7 @@ use crate::workload::{Role, erasure};
 use crate::world::{Rng, World};
 
 /// Returns only if every invariant has held.
-pub(crate) fn run(seed: u64) {
+pub(crate) fn run(seed: u64, is_compacted: bool) {
     let rng = Rng::new(seed);
     let mut plan = Plan::draw(&rng.fork());
     plan.topics.truncate(1);
@@ -19,7 +19,7 @@ pub(crate) fn run(seed: u64) {
     let world = World::new(plan.nodes, 0, &plan.node_settings(), &rng, &rng.fork());
     let mut scenario = Scenario::new(world, &plan, rng);
     scenario.set_up(&plan);
-    let create = erasure::set_up(scenario.actor());
+    let create = erasure::set_up(scenario.actor(), is_compacted);
     let create = scenario.world.spawn_client(create);
     scenario.join(Liveness, PATIENCE, &[create], "the topic was not created");
     let machines = scenario.world.machines.iter();

@@ -1,13 +1,14 @@
-//! A client that writes keys to a compacted topic of its own and erases them. Whenever it hears that an erasure is done, it searches
-//! all disks (I55).
+//! A client that writes keys to a topic of its own, also in transactions, erases them, and works on the topic as a queue. Whenever it
+//! hears that an erasure is done, it searches all disks (I55).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::time::Duration;
 
 use imprint_client::v1::ErasureState;
 use imprint_client::{
-    BatchBuilder, BatchLimits, HeaderValue, KEY_HEADER, Message, NewTopic, PollOptions, Position,
-    SendOptions, UserHeader,
+    BatchBuilder, BatchLimits, HeaderValue, KEY_HEADER, Message, NewMessage, NewTopic, PollOptions,
+    Position, SendOptions, TransactionOptions, UserHeader, WorkerOptions, v1,
 };
 use imprint_raft::disk::SimDisk;
 
@@ -20,24 +21,38 @@ use crate::world::drive::{DATA_DIR, state_dir};
 const TOPIC: &str = "erased";
 const PARTITIONS: u32 = 4;
 /// Without compression, a search of the bytes finds every value.
-const SETTINGS: [(&str, &str); 4] = [
-    ("cleanup_policy", "compact"),
+const SETTINGS: [(&str, &str); 3] = [
     ("segment_bytes", "64KiB"),
     ("compression", "uncompressed"),
     ("compress_history", "false"),
 ];
 
-pub async fn set_up(actor: Actor) {
+pub async fn set_up(actor: Actor, is_compacted: bool) {
+    let policy = is_compacted.then_some(("cleanup_policy", "compact"));
+    let settings = SETTINGS.into_iter().chain(policy);
     let topic = NewTopic {
         name: TOPIC.into(),
         partitions: PARTITIONS,
         replication: 3,
-        settings: SETTINGS
+        settings: settings
             .map(|(key, value)| (key.into(), value.into()))
-            .into(),
+            .collect(),
     };
     if let Err(error) = actor.client.admin().create_topic(topic).await {
         violated!(Liveness, "a healthy cluster creates no topic: {error}");
+    }
+    let queue = v1::QueueSettings {
+        lock_ms: Some(2_000),
+        delivery_limit: Some(2),
+        start: Some(v1::queue_settings::Start::Earliest(true)),
+        order: actor
+            .rng
+            .pick(&[v1::QueueOrder::Unspecified, v1::QueueOrder::Key])
+            .into(),
+        ..Default::default()
+    };
+    if let Err(error) = actor.client.queues().configure(TOPIC, queue).await {
+        violated!(Liveness, "a healthy cluster configures no queue: {error}");
     }
 }
 
@@ -48,6 +63,9 @@ struct Eraser {
     running: BTreeMap<u64, Vec<String>>,
     /// The acknowledged values that no erasure may remove.
     kept: Vec<String>,
+    /// The values of the erasures that are done.
+    erased: BTreeSet<String>,
+    delivered: BTreeSet<String>,
     done: usize,
     /// The erased values that a search had found on some disk before.
     found_before: usize,
@@ -60,6 +78,8 @@ pub async fn run(actor: Actor, disks: Vec<(Host, SimDisk)>) {
         disks,
         running: BTreeMap::new(),
         kept: Vec::new(),
+        erased: BTreeSet::new(),
+        delivered: BTreeSet::new(),
         done: 0,
         found_before: 0,
     };
@@ -68,6 +88,7 @@ pub async fn run(actor: Actor, disks: Vec<(Host, SimDisk)>) {
         round += 1;
         eraser.erase(round).await;
         eraser.check_progress().await;
+        eraser.work(false).await;
         if eraser.actor.rng.one_in(5) {
             let (admin, factor) = (eraser.actor.client.admin(), eraser.actor.rng.pick(&[2, 3]));
             let moved = admin.set_replication(TOPIC, factor, false).await;
@@ -81,8 +102,18 @@ pub async fn run(actor: Actor, disks: Vec<(Host, SimDisk)>) {
         eraser.check_progress().await;
     }
     eraser.require_kept().await;
+    while !eraser
+        .kept
+        .iter()
+        .all(|value| eraser.delivered.contains(value))
+    {
+        // Deliveries that were lost on their way count as failed.
+        _ = eraser.actor.client.queues().retry(TOPIC, None, &[]).await;
+        eraser.work(true).await;
+    }
     report_counts(&[
         ("erasures", eraser.done),
+        ("jobs", eraser.delivered.len()),
         ("values found before their erasure", eraser.found_before),
     ]);
 }
@@ -90,8 +121,7 @@ pub async fn run(actor: Actor, disks: Vec<(Host, SimDisk)>) {
 impl Eraser {
     /// Writes a new value to any partition, and returns it if that was acknowledged.
     async fn write(&self, key: &str) -> Option<String> {
-        let rng = &self.actor.rng;
-        let value = format!("{:016x}", rng.within(0..u64::MAX));
+        let (rng, value) = (&self.actor.rng, self.new_value());
         let headers = [UserHeader::new(
             KEY_HEADER,
             HeaderValue::Raw(key.as_bytes()),
@@ -109,6 +139,82 @@ impl Eraser {
         sent.await.ok().map(|_| value)
     }
 
+    /// Writes a value of each key in one transaction, which ends in either way or is left open. Returns the values that were stored,
+    /// and whether it has committed.
+    async fn transact(&self, keys: [&str; 2]) -> ([Option<String>; 2], bool) {
+        let (mut options, mut values) = (TransactionOptions::default(), [None, None]);
+        options.timeout = Duration::from_secs(5);
+        let Ok(mut producer) = self
+            .actor
+            .client
+            .transactional_producer(TOPIC, options)
+            .await
+        else {
+            return (values, false);
+        };
+        for (key, stored) in keys.into_iter().zip(&mut values) {
+            let value = self.new_value();
+            let message = NewMessage {
+                key: Some(key.as_bytes()),
+                payload: value.as_bytes(),
+                ..NewMessage::default()
+            };
+            if let Ok(topic) = producer.topic(TOPIC).await
+                && let Ok(delivery) = topic.send(message).await
+            {
+                *stored = delivery.wait().await.ok().map(|_| value);
+            }
+        }
+        let is_committed = match self.actor.rng.index(4) {
+            0 => false,
+            1 => {
+                _ = producer.abort().await;
+                false
+            }
+            _ => producer.commit().await.is_ok(),
+        };
+        (values, is_committed)
+    }
+
+    /// Takes some jobs. Unless it `accepts_all`, it fails on some, which then wait or are kept.
+    async fn work(&mut self, accepts_all: bool) {
+        let Ok(mut worker) = self
+            .actor
+            .client
+            .worker(TOPIC, &[TOPIC], WorkerOptions::default())
+            .await
+        else {
+            return sleep(100).await;
+        };
+        let most = if accepts_all {
+            100
+        } else {
+            1 + self.actor.rng.index(6)
+        };
+        for job in worker
+            .next_batch_within(most, Duration::from_millis(300))
+            .await
+            .unwrap_or_default()
+        {
+            let value = String::from_utf8_lossy(&job.payload).into_owned();
+            require!(
+                Erased,
+                !self.erased.contains(&value),
+                "a worker gets {value}, whose erasure is done"
+            );
+            self.delivered.insert(value);
+            _ = match accepts_all || self.actor.rng.one_in(2) {
+                true => job.accept().await,
+                false => job.release().await,
+            };
+        }
+        _ = worker.close().await;
+    }
+
+    fn new_value(&self) -> String {
+        format!("{:016x}", self.actor.rng.within(0..u64::MAX))
+    }
+
     async fn erase(&mut self, round: u32) {
         let key = format!("key-{round}");
         // At the same time, so that they share syncs through the write-ahead log.
@@ -122,7 +228,16 @@ impl Eraser {
             )
         };
         self.kept.extend(other);
-        let values = Vec::from_iter([first, second, third].into_iter().flatten());
+        let mut values = Vec::from_iter([first, second, third].into_iter().flatten());
+        let mut is_settled = values.len() == 3;
+        if self.actor.rng.one_in(2) {
+            let ([own, other], is_committed) =
+                self.transact([&key, &format!("third-{round}")]).await;
+            is_settled &= own.is_some();
+            values.extend(own);
+            self.kept.extend(other.filter(|_| is_committed));
+        }
+        self.work(false).await;
         let found = values.iter().filter(|value| self.find(value).is_some());
         let found = found.count();
         let admin = self.actor.client.admin();
@@ -131,7 +246,7 @@ impl Eraser {
                 let id = begun.erasure.unwrap_or_default().id;
                 note!("erasure {id} of {key} has begun");
                 // A write with an unknown outcome could still arrive, and supersede the later value.
-                if values.len() == 3 {
+                if is_settled {
                     let later = self.write(&key).await;
                     self.kept.extend(later);
                 }
@@ -159,6 +274,7 @@ impl Eraser {
                 if let Some(place) = self.find(&value) {
                     violated!(Erased, "erasure {id} is done, and {place} has {value}");
                 }
+                self.erased.insert(value);
             }
         }
     }

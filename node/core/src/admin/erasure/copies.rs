@@ -1,19 +1,23 @@
-//! Names the copies that an erasure cannot reach, from what the cluster knows.
+//! The copies of a topic's messages: the dead letters that an erasure covers, and what it cannot reach.
 
-use super::confirm::may_be_in_bucket;
-use crate::admin::Admin;
+use super::{
+    check_erasable,
+    confirm::may_be_in_bucket,
+    search::{Purpose, count_of},
+};
+use crate::{admin::Admin, difference::dead_letter_topic, routing::query::ask_each};
 use imprint_node_base::{
     access::{Resource, Right},
     request::CallContext,
     support::list::abridged,
 };
 use imprint_node_state::controller::{
-    ControllerState,
-    configs::{DEAD_LETTER_TOPIC, SHARE_TOPICS, items},
-    erasures::ErasureRecord,
+    ControllerState, TopicRecord,
+    configs::{SHARE_TOPICS, items},
+    erasures::{ErasedKey, ErasureRecord},
 };
-use imprint_proto::v1;
-use std::collections::BTreeSet;
+use imprint_proto::v1::{self, Figure, Missing};
+use std::{collections::BTreeMap, sync::Arc};
 
 /// Of topics or nodes, in one description.
 const MAX_NAMED: usize = 5;
@@ -27,7 +31,7 @@ fn copy(kind: &str, description: impl Into<String>) -> v1::UnreachedCopy {
 
 impl Admin {
     /// All but the quarantine, which only the nodes know. A cluster does not know its backups and mirrors, so they are always named.
-    pub(super) fn unreached_copies(
+    pub(crate) fn unreached_copies(
         &self,
         state: &ControllerState,
         name: &str,
@@ -37,9 +41,12 @@ impl Admin {
             copy("dead_letters", self.dead_letters(state, name, context)),
             copy(
                 "mirrors",
-                "any mirror or standby of the topic, until it has compacted the tombstones",
+                "any mirror or standby of the topic, until its link has followed the erasure",
             ),
-            copy("backups", "any backup from before the erasure is done"),
+            copy(
+                "backups",
+                "the files of any backup from before the erasure is done; a restore leaves the messages out",
+            ),
         ];
         let Some(topic) = state.topics.get(name) else {
             return copies;
@@ -64,26 +71,69 @@ impl Admin {
         copies
     }
 
-    fn dead_letters(&self, state: &ControllerState, name: &str, context: &CallContext) -> String {
-        let mut topics = BTreeSet::<&str>::new();
-        for configs in state.sections.configs.groups.values() {
+    /// The dead-letter topics of the queues that may read the topic `name`: those that the caller's erasure covers, and the others.
+    fn letter_topics<'a>(
+        &self,
+        state: &'a ControllerState,
+        name: &str,
+        context: &CallContext,
+    ) -> (Vec<&'a Arc<TopicRecord>>, Vec<&'a Arc<TopicRecord>>) {
+        let mut topics = BTreeMap::new();
+        for (group, configs) in &state.sections.configs.groups {
             let only = configs.get(SHARE_TOPICS.name).map_or("", String::as_str);
-            if let Some(topic) = configs.get(DEAD_LETTER_TOPIC.name)
-                && !topic.is_empty()
-                && (only.is_empty() || items(only).any(|one| one == name))
-            {
-                topics.insert(topic);
+            if only.is_empty() || items(only).any(|one| one == name) {
+                let target = dead_letter_topic(state, group).filter(|target| *target != name);
+                topics.extend(target.and_then(|target| state.topics.get_key_value(target)));
             }
         }
+        topics.into_values().partition(|topic| {
+            let may = |right| {
+                self.node
+                    .access
+                    .may(context, right, Resource::Topic(&topic.name))
+            };
+            may(Right::Delete) && may(Right::Write) && check_erasable(state, topic).is_ok()
+        })
+    }
+
+    /// By dead-letter topic that the erasure covers, how many letters of the key it has.
+    pub(super) async fn count_letters(
+        &self,
+        state: &ControllerState,
+        name: &str,
+        key: &ErasedKey,
+        purpose: Purpose,
+        context: &CallContext,
+    ) -> BTreeMap<String, Figure> {
+        // One without a leader is erased later.
+        let context = &context.within(context.left() / 2);
+        let topics = self.letter_topics(state, name, context).0.into_iter();
+        let counts = topics.map(|topic| async move {
+            let ends = vec![u64::MAX; topic.partitions.len()];
+            let found = self
+                .search_topic(topic, (key, &ends), purpose, context)
+                .await;
+            let count = found.map_or(Figure::unknown(Missing::Unavailable), |all| count_of(&all));
+            (topic.name.clone(), count)
+        });
+        ask_each(counts).await.into_iter().collect()
+    }
+
+    fn dead_letters(&self, state: &ControllerState, name: &str, context: &CallContext) -> String {
+        let mut topics = self.letter_topics(state, name, context).1;
         let (all, access) = (topics.len(), &self.node.access);
-        topics.retain(|topic| access.may(context, Right::Describe, Resource::Topic(topic)));
-        let mut text = "any dead-letter topic of its consumer groups".to_owned();
+        topics.retain(|topic| access.may(context, Right::Describe, Resource::Topic(&topic.name)));
+        let mut text =
+            "dead letters in a topic that no queue names now, or that came by way of another topic"
+                .to_owned();
         if !topics.is_empty() {
-            let named = abridged(topics.iter().map(ToString::to_string), MAX_NAMED);
-            text += &format!("; those of the queues that may read it: {named}");
+            let named = abridged(topics.iter().map(|topic| topic.name.clone()), MAX_NAMED);
+            text += &format!(
+                "; those in topics that are protected or mirrors, or where you may not erase: {named}"
+            );
         }
         if let hidden @ 1.. = all - topics.len() {
-            text += &format!("; {hidden} of queues that are hidden by rights");
+            text += &format!("; those in {hidden} topic(s) that are hidden by rights");
         }
         text
     }

@@ -1,66 +1,79 @@
-//! Erases a key's values from a compacted topic, by tombstones and compaction.
+//! Erases a key's messages from a topic.
 //!
 //! ```text
-//! EraseKey:             note the high watermarks ─▶ search below them ─▶ tombstones ─▶ BeginErasure, with each partition's end offset
-//! controller's leader:  compact to those offsets ─▶ every node confirms ─▶ the bucket is swept ─▶ FinishErasure
+//! EraseKey:             note the high watermarks ─▶ search below them ─▶ tombstones, if compacted ─▶ StartErasure
+//! each leader:          scan ─▶ rewrite the files that have the key                                  (`tasks::erasure`)
+//! controller's leader:  every node confirms ─▶ dead letters ─▶ queues ─▶ the bucket is swept ─▶ FinishErasure
 //! ```
 //!
-//! Only the first line needs the key. If it fails, it leaves at most ordinary tombstones. The second line starts from the
-//! controller's record in each round, so it survives any crash.
+//! Only the first line needs the key. If it fails, it leaves at most ordinary tombstones. The others start from the controller's
+//! record, so they survive any crash.
 //!
 //! Why not a tombstone in every partition? It would spread the key, and a reader that merges the partitions into one table could
 //! apply it after a later value from another partition.
 
 mod confirm;
 mod copies;
+mod list;
+mod proof;
 mod search;
 
-pub use confirm::{ErasureQuery, ErasureReply};
-pub use search::{KeySearch, KeySearched};
+pub use proof::{PassReport, ProofQuery, ProofReply};
+pub use search::{KeyMatches, KeyQuery};
 
 use super::Admin;
-use crate::{
-    CONTROLLER, forwarded,
-    produce::text::Draft,
-    routing::{
-        leader::{Effect, confirm_leader},
-        lookup::{all_partitions, check_not_internal, partition_by_id},
-        query::ask_each,
-    },
-};
+use crate::routing::lookup::{check_not_internal, partition_by_id};
 use bytes::Bytes;
+use futures_util::future::join;
 use imprint_node_base::{
-    failure::Failure, request::CallContext, support::suggest::suggest, version::KEY_ERASURE,
+    change::Edit, failure::Failure, request::CallContext, version::LASTING_ERASURE,
 };
 use imprint_node_state::{
-    backend::Replica,
     controller::{
         ControllerState, TopicRecord,
-        erasures::{BeginErasure, ERASURE_HEADER, ErasurePhase, ErasureRecord},
+        erasures::{ErasedKey, ErasureRecord, StartErasure},
         protection,
-        settings::{self, MIN_COMPACTION_LAG_MS, TopicSettings},
+        settings::TopicSettings,
     },
     retention::Retention,
 };
-use imprint_proto::v1;
-use std::{
-    collections::{BTreeMap, HashMap},
-    sync::Arc,
-};
+use imprint_proto::v1::{self, Figure};
+use search::{Purpose, count_of};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
 
-/// An erasure that has passed its checks, and has changed nothing yet.
-struct Prepared {
+const MAX_FORMS: usize = 1024;
+/// A search that only counts ends after this time. The erasure does not depend on it.
+const COUNTED_WITHIN: Duration = Duration::from_secs(5);
+
+/// What an erasure has found before it begins.
+pub(crate) struct Searched {
     state: Arc<ControllerState>,
-    topic: Arc<TopicRecord>,
-    /// By partition, the high watermark. The erasure covers the values below it.
+    pub topic: Arc<TopicRecord>,
+    key: ErasedKey,
+    /// By partition, the high watermark. The erasure covers the messages below it.
     ends: Vec<u64>,
+    /// By partition.
+    partitions: Vec<KeyMatches>,
+    /// By dead-letter topic that the erasure covers.
+    pub letters: BTreeMap<String, Figure>,
 }
 
-/// What to show before an erasure.
-pub(crate) struct ErasureReview {
-    pub topic: Arc<TopicRecord>,
-    pub unreached: Vec<v1::UnreachedCopy>,
-    pub warnings: Vec<String>,
+impl Searched {
+    pub fn by_partition(&self) -> impl Iterator<Item = Figure> {
+        self.partitions.iter().map(KeyMatches::count)
+    }
+
+    pub fn warnings(&self) -> Vec<String> {
+        let text =
+            "the erasure may close the active segments, so retention_bytes can delete them sooner";
+        Vec::from_iter(
+            Retention::of(&self.topic.settings)
+                .bytes
+                .map(|_| text.to_owned()),
+        )
+    }
 }
 
 impl Admin {
@@ -70,220 +83,135 @@ impl Admin {
         context: &CallContext,
     ) -> Result<v1::EraseKeyResponse, Failure> {
         let begun_us = self.clock.now_micros();
-        let prepared = Box::pin(self.prepare_erasure(&request, context)).await?;
-        let Prepared { state, topic, .. } = &prepared;
-        let written = self.write_tombstones(&prepared, &request.key, context);
-        let searched = written.await?;
-        let mut epochs = BTreeMap::new();
-        for (partition, one) in (0u64..).zip(&searched) {
-            epochs.extend(one.tombstone_epoch.map(|epoch| (partition, epoch)));
-        }
+        let searched = Box::pin(self.search_key(&request, false, context)).await?;
+        let (state, topic, found) = (
+            &searched.state,
+            &searched.topic,
+            count_of(&searched.partitions),
+        );
+        let letters = searched.letters.iter();
         let erasure = ErasureRecord {
             topic: topic.name.clone(),
             topic_id: topic.topic_id,
             token: self.entropy.next_u64(),
             begun_us,
             recoveries: state.sections.recoveries.count,
-            ends: searched.iter().map(|one| one.end).collect(),
-            tombstones: epochs.len() as u32,
-            epochs,
+            ends: searched.ends.clone(),
+            tombstones: searched
+                .partitions
+                .iter()
+                .map(|one| u32::from(one.has_tombstone))
+                .sum(),
+            key: Some(searched.key.clone()),
+            found: (found.value.unwrap_or(0), found.if_exact().is_some()),
+            letter_topics: letters
+                .map(|(name, found)| (name.clone(), found.if_exact() != Some(0)))
+                .collect(),
             ..ErasureRecord::default()
         };
-        let begin = BeginErasure {
+        let start = StartErasure {
             erasure: erasure.clone(),
+            parent: 0,
         };
-        let id = self.control.mutate(begin, context).await;
-        let id = <[u8; 8]>::try_from(&id.map_err(unfinished)?[..]).map_err(Failure::internal)?;
+        let id = self
+            .control
+            .mutate(start, context)
+            .await
+            .map_err(unfinished)?;
+        let id = u64::from_be_bytes(id[..].try_into().map_err(Failure::internal)?);
+        let (name, before, after) = ("erasure".to_owned(), None, Some(id.to_string()));
+        context.outcome(|outcome| {
+            outcome.verdict.edits = vec![Edit {
+                name,
+                before,
+                after,
+            }]
+        });
         let unreached = self.unreached_copies(state, &topic.name, context);
         Ok(v1::EraseKeyResponse {
-            erasure: Some(self.describe_erasure(
-                state,
-                u64::from_be_bytes(id),
-                &erasure,
-                unreached,
-            )),
-            warnings: warnings(topic),
+            erasure: Some(self.describe_erasure(state, id, &erasure, unreached)),
+            warnings: searched.warnings(),
         })
     }
 
-    /// Fails where [`Admin::erase_key`] would before its first write. It reads no records.
-    pub(crate) async fn review_erasure(
+    /// Makes all checks, and searches the topic and its dead letters. Unless it `is_review`, it writes the tombstones.
+    pub(crate) async fn search_key(
         &self,
         request: &v1::EraseKeyRequest,
+        is_review: bool,
         context: &CallContext,
-    ) -> Result<ErasureReview, Failure> {
-        let prepared = Box::pin(self.prepare_erasure(request, context));
-        let Prepared { state, topic, .. } = prepared.await?;
-        Ok(ErasureReview {
-            unreached: self.unreached_copies(&state, &topic.name, context),
-            warnings: warnings(&topic),
-            topic,
-        })
-    }
-
-    async fn prepare_erasure(
-        &self,
-        request: &v1::EraseKeyRequest,
-        context: &CallContext,
-    ) -> Result<Prepared, Failure> {
+    ) -> Result<Searched, Failure> {
         self.node.check_not_stopping()?;
         check_not_internal(&request.topic)?;
-        self.tombstone_of(&request.key)?;
+        let forms = forms_of(request)?;
         self.node.check_formed()?;
-        self.control.need_feature(KEY_ERASURE, context).await?;
+        self.control.need_feature(LASTING_ERASURE, context).await?;
         // A partition that this state lacks has only what was written after the call began.
         let state = self.router.current_state(context).await?;
         let topic = partition_by_id(&state, (request.topic.as_str(), request.topic_id), 0)?.topic;
         check_erasable(&state, &topic)?;
-        let partitions = all_partitions(&topic);
-        let asks = partitions
-            .iter()
-            .map(|found| self.search_partition(found, &request.key, 0, context));
-        let mut ends = Vec::new();
-        for searched in ask_each(asks).await {
-            ends.push(searched?.end);
-        }
-        Ok(Prepared { state, topic, ends })
-    }
+        state.check_erasure_limits(topic.topic_id)?;
+        let salt = xxh3_64(&self.node.cluster.cluster_id().unwrap_or_default());
+        let mut key = ErasedKey::new(salt, forms.iter().map(|form| &form[..]));
+        let ends;
+        (ends, key.until_us) = self.ends_of(&topic, context).await?;
 
-    /// A batch with the key's tombstone. An error does not show the key.
-    fn tombstone_of(&self, key: &[u8]) -> Result<Bytes, Failure> {
-        if key.is_empty() {
-            return Err(Failure::invalid("key", "is required"));
-        }
-        let headers = HashMap::from([(ERASURE_HEADER.to_owned(), true.to_string())]);
-        let tombstone = Draft {
-            key,
-            payload: &[],
-            headers: &headers,
-            tombstone: true,
+        let counts = Purpose::Count(Instant::now() + COUNTED_WITHIN.min(context.left() / 2));
+        let purpose = match TopicSettings::of(&topic.settings).cleanup_policy.compacts() {
+            true if !is_review => Purpose::Tombstones,
+            _ => counts,
         };
-        self.produce.build([tombstone]).map_err(|_| {
-            let (bytes, limit) = (key.len(), self.node.batch_limits().max_batch_bytes);
-            let problem = format!(
-                "{bytes} bytes; its tombstone must fit in limits.max_batch_bytes, which is {limit}"
-            );
-            Failure::invalid("key", problem)
+        let of_letters = ErasedKey {
+            until_us: u64::MAX,
+            origin: Some((topic.name.clone(), ends.clone())),
+            ..key.clone()
+        };
+        let (partitions, letters) = join(
+            Box::pin(self.search_topic(&topic, (&key, &ends), purpose, context)),
+            Box::pin(self.count_letters(&state, &topic.name, &of_letters, counts, context)),
+        )
+        .await;
+        let partitions = partitions.map_err(|failure| match purpose {
+            Purpose::Tombstones => unfinished(failure),
+            Purpose::Count(_) => failure,
+        })?;
+        if request.is_text
+            && partitions.iter().any(|one| one.has_schema_keys)
+            && !partitions
+                .iter()
+                .any(|one| one.has_other_keys || one.messages > 0)
+        {
+            let problem = "the topic's keys are binary or have a schema, so text matches none: pass --key-subject or --key-base64";
+            return Err(Failure::invalid("key", problem));
+        }
+        Ok(Searched {
+            state,
+            topic,
+            key,
+            ends,
+            partitions,
+            letters,
         })
     }
+}
 
-    /// Returns each partition's result.
-    async fn write_tombstones(
-        &self,
-        prepared: &Prepared,
-        key: &Bytes,
-        context: &CallContext,
-    ) -> Result<Vec<KeySearched>, Failure> {
-        let partitions = all_partitions(&prepared.topic);
-        let writes = partitions.iter().map(|found| {
-            self.search_partition(found, key, prepared.ends[found.index as usize], context)
-        });
-        let mut results = ask_each(writes).await;
-        // A client's own retry would begin anew, and erase the value for which a partition has refused.
-        let is_unsafe = |result: &Result<KeySearched, Failure>| {
-            result.as_ref().is_err_and(|it| !it.is_safe_to_retry())
-        };
-        if let Some(first) = results.iter().position(is_unsafe) {
-            results.swap(0, first);
-        }
-        let searched: Result<Vec<KeySearched>, Failure> = results.into_iter().collect();
-        searched.map_err(unfinished)
-    }
-
-    /// The controller's leader answers, since it knows what each erasure waits for.
-    pub async fn list_erasures(
-        &self,
-        request: v1::ListErasuresRequest,
-        context: &CallContext,
-    ) -> Result<v1::ListErasuresResponse, Failure> {
-        self.node.check_formed()?;
-        Box::pin(self.control.need_feature(KEY_ERASURE, context)).await?;
-        let nodes = self.node.cluster.controller_nodes();
-        let local = |replica| self.erasures_here(replica, &request, context);
-        let leader = self
-            .router
-            .leader_among(CONTROLLER, nodes.into(), Effect::Reads, context);
-        leader.call(forwarded::list_erasures(&request), local).await
-    }
-
-    async fn erasures_here(
-        &self,
-        controller: Arc<dyn Replica>,
-        request: &v1::ListErasuresRequest,
-        context: &CallContext,
-    ) -> Result<v1::ListErasuresResponse, Failure> {
-        confirm_leader(controller.as_ref(), context.deadline).await?;
-        let (state, name) = (self.node.controller(), request.topic.as_str());
-        let topic_id = state.topics.get(name).map(|topic| topic.topic_id);
-        if topic_id.is_none() && request.id == 0 {
-            return Err(Failure::topic_not_found(name));
-        }
-        let (unreached, mut erasures) = (self.unreached_copies(&state, name, context), Vec::new());
-        for (id, erasure) in &state.sections.erasures.by_id {
-            let is_wanted = match request.id {
-                0 => Some(erasure.topic_id) == topic_id,
-                wanted => *id == wanted && erasure.topic == name,
-            };
-            if is_wanted {
-                erasures.push(self.describe_erasure(&state, *id, erasure, unreached.clone()));
-            }
-        }
-        Ok(v1::ListErasuresResponse { erasures })
-    }
-
-    fn describe_erasure(
-        &self,
-        state: &ControllerState,
-        id: u64,
-        erasure: &ErasureRecord,
-        mut unreached: Vec<v1::UnreachedCopy>,
-    ) -> v1::Erasure {
-        let (phase, detail) = match state.erasure_phase(erasure) {
-            ErasurePhase::Running => (
-                v1::ErasureState::Running,
-                self.node.duties.erasures.detail(erasure.topic_id, id),
-            ),
-            ErasurePhase::Done => (v1::ErasureState::Done, String::new()),
-            ErasurePhase::Stopped(why) => (v1::ErasureState::Stopped, why.to_owned()),
-        };
-        unreached.extend(copies::in_quarantine(erasure));
-        v1::Erasure {
-            id,
-            topic: erasure.topic.clone(),
-            topic_id: erasure.topic_id,
-            state: phase.into(),
-            detail,
-            begun_us: erasure.begun_us,
-            done_us: erasure.done_us,
-            tombstones: erasure.tombstones,
-            unreached,
-        }
+fn forms_of(request: &v1::EraseKeyRequest) -> Result<Vec<&Bytes>, Failure> {
+    let mut forms = Vec::from_iter(&request.forms);
+    forms.extend(Some(&request.key).filter(|key| !key.is_empty()));
+    match request.forms.len() {
+        _ if forms.is_empty() => Err(Failure::invalid("key", "is required")),
+        ..=MAX_FORMS => Ok(forms),
+        count => Err(Failure::invalid(
+            "forms",
+            format!("{count}; the limit is {MAX_FORMS}"),
+        )),
     }
 }
 
 fn check_erasable(state: &ControllerState, topic: &TopicRecord) -> Result<(), Failure> {
-    let name = &topic.name;
+    state.sections.restore.check_filled(topic)?;
     state.sections.mirrors.check_writable(topic)?;
-    let settings = TopicSettings::of(&topic.settings);
-    if !settings.is_compacted() && settings.cleanup_policy.compacts() {
-        let alter = suggest("topic alter")
-            .arg(name)
-            .flag("--set", "compaction=true");
-        let problem = format!(
-            "{name:?} has compaction=false. `{alter}` allows an erasure, and lets compaction remove the older values of all keys"
-        );
-        return Err(Failure::invalid("topic", problem));
-    }
-    if !settings.is_compacted() {
-        let trim = suggest("topic trim").arg(name).flag("--before", "OFFSET");
-        let problem = format!(
-            "{name:?} is not compacted, so one key's values cannot be removed from it. `{trim}` and retention delete whole \
-             ranges of messages"
-        );
-        return Err(Failure::invalid("topic", problem));
-    }
-    protection::check(topic, "an erasure").map_err(protection::failure)?;
-    state.check_erasure_limits(topic.partitions.len())
+    protection::check(topic, "an erasure").map_err(protection::failure)
 }
 
 /// For a failure after the first write.
@@ -293,22 +221,4 @@ fn unfinished(failure: Failure) -> Failure {
         failure.message
     );
     failure.with_message(message)
-}
-
-fn warnings(topic: &TopicRecord) -> Vec<String> {
-    let mut warnings = Vec::new();
-    let lag_ms = TopicSettings::of(&topic.settings).min_compaction_lag_ms;
-    if lag_ms > 0 {
-        let lag = settings::show(MIN_COMPACTION_LAG_MS.name, &lag_ms.to_string());
-        warnings.push(format!(
-            "the erasure waits for the topic's min_compaction_lag_ms, {lag}"
-        ));
-    }
-    if Retention::of(&topic.settings).bytes.is_some() {
-        warnings.push(
-            "the erasure closes the active segments, so retention_bytes can delete them sooner"
-                .to_owned(),
-        );
-    }
-    warnings
 }

@@ -1,4 +1,4 @@
-//! Searches a partition for a key's values, and writes a tombstone only if it finds one.
+//! Searches a partition for a key's messages, and writes a tombstone only if it finds one.
 //!
 //! The tombstone takes the very offset up to which the log was searched. So however late it comes, even after its call has
 //! failed, it follows no value that was written after the erasure began.
@@ -6,9 +6,11 @@
 use crate::{
     admin::Admin,
     forwarded,
+    produce::text::Draft,
     routing::{
         leader::{Effect, await_commits, confirm_leader, read_failure_at},
-        lookup::{Found, partition_by_id},
+        lookup::{Found, all_partitions, partition_by_id},
+        query::ask_each,
     },
 };
 use bytes::Bytes;
@@ -18,235 +20,314 @@ use imprint_node_base::{
 };
 use imprint_node_state::{
     backend::{ReadError, Replica},
-    compaction::IN_BUCKET,
-    controller::ControllerState,
+    controller::{
+        ControllerState, TopicRecord,
+        erasures::{ERASURE_HEADER, ErasedKey, Marks},
+    },
 };
 use imprint_proto::{
-    batch::StampedBatch,
+    batch::{PackedError, StampedBatch},
     compaction::{Record, for_each_record},
     envelope,
+    v1::{Figure, Missing},
 };
-use imprint_raft::disk::offloaded;
-use std::{io, ops::Range, sync::Arc};
-use tokio::time::timeout;
+use imprint_schemas::Framed;
+use std::{
+    collections::{BTreeSet, HashMap},
+    ops::Range,
+    sync::Arc,
+    time::Duration,
+};
+use tokio::time::{Instant, timeout_at};
 
 const READ_BYTES: u64 = 1 << 20;
+/// Of the ways in which one partition spells a key. Those beyond it are erased without a tombstone.
+const MAX_SPELLINGS: usize = 64;
 
 envelope! {
-    /// Asks a partition's leader to write a key's tombstone, if its log has a value of the key.
-    #[derive(Debug, Clone, PartialEq)]
-    pub struct KeySearch: version 0, compat 0 {
+    /// Asks a partition's leader for a key's messages.
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub struct KeyQuery: version 0, compat 0 {
         topic: String,
         topic_id: u64,
         partition: u32,
-        key: Bytes,
-        /// The high watermark when the erasure began. 0 searches nothing, and only asks for the high watermark.
+        key: ErasedKey,
+        /// The high watermark when the erasure began. 0 searches nothing.
         below: u64,
+        /// For how long it counts. `None`: it searches all, and writes a tombstone if it finds any.
+        within: Option<Duration>,
     }
 }
 
 envelope! {
-    #[derive(Debug, Clone, PartialEq)]
-    pub struct KeySearched: version 0, compat 0 {
-        /// The offset after the tombstone, or else the high watermark after the search. So it is above any record that has
-        /// superseded a value before the search got there.
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub struct KeyMatches: version 0, compat 0 {
+        /// The high watermark before the search, and a time that no batch below it passes.
         end: u64,
-        /// The leader epoch of the tombstone, if one was written.
-        tombstone_epoch: Option<u64>,
+        until_us: u64,
+        messages: u64,
+        is_complete: bool,
+        /// Whether it has met keys that name a schema, and others.
+        has_schema_keys: bool,
+        has_other_keys: bool,
+        has_tombstone: bool,
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Purpose {
+    /// Until then.
+    Count(Instant),
+    Tombstones,
+}
+
+/// A search on its way.
+#[derive(Default)]
+struct Search {
+    matches: KeyMatches,
+    /// As they are stored.
+    keys: BTreeSet<Vec<u8>>,
+}
+
+impl KeyMatches {
+    pub(super) fn count(&self) -> Figure {
+        match self.is_complete {
+            true => Figure::exact(self.messages),
+            false => Figure::partial(self.messages, Missing::Cut),
+        }
+    }
+}
+
+pub(super) fn count_of(partitions: &[KeyMatches]) -> Figure {
+    partitions.iter().map(KeyMatches::count).sum()
+}
+
+impl Search {
+    fn take(
+        mut self,
+        marks: &Marks,
+        batches: &[StampedBatch],
+        from: u64,
+    ) -> Result<Self, PackedError> {
+        for batch in batches {
+            for_each_record(batch, |record: Record<'_>| {
+                let Some(key) = record.key.filter(|_| record.offset >= from) else {
+                    return;
+                };
+                match Framed::of(key, record.header(imprint_schemas::KEY_HEADER)) {
+                    Some(_) => self.matches.has_schema_keys = true,
+                    None => self.matches.has_other_keys = true,
+                }
+                if marks.covers(batch, &record) {
+                    self.matches.messages += 1;
+                    if self.keys.len() < MAX_SPELLINGS {
+                        self.keys.insert(key.to_vec());
+                    }
+                }
+            })?;
+        }
+        Ok(self)
     }
 }
 
 impl Admin {
-    pub(super) async fn search_partition(
+    /// By partition, the high watermark; and a time that no batch below those passes.
+    pub(super) async fn ends_of(
+        &self,
+        topic: &Arc<TopicRecord>,
+        context: &CallContext,
+    ) -> Result<(Vec<u64>, u64), Failure> {
+        let (key, none) = (ErasedKey::default(), Purpose::Count(Instant::now()));
+        let all = self.search_topic(topic, (&key, &[]), none, context).await?;
+        let until_us = all.iter().map(|one| one.until_us).max().unwrap_or(0);
+        Ok((all.iter().map(|one| one.end).collect(), until_us))
+    }
+
+    /// Searches each partition below its end, and returns their results.
+    pub(super) async fn search_topic(
+        &self,
+        topic: &Arc<TopicRecord>,
+        (key, ends): (&ErasedKey, &[u64]),
+        purpose: Purpose,
+        context: &CallContext,
+    ) -> Result<Vec<KeyMatches>, Failure> {
+        let partitions = all_partitions(topic);
+        let asks = partitions.iter().map(|found| async move {
+            let query = KeyQuery {
+                topic: found.topic.name.clone(),
+                topic_id: found.topic.topic_id,
+                partition: found.index,
+                key: key.clone(),
+                below: ends.get(found.index as usize).copied().unwrap_or(0),
+                within: match purpose {
+                    Purpose::Count(until) => Some(until.saturating_duration_since(Instant::now())),
+                    Purpose::Tombstones => None,
+                },
+            };
+            self.search_partition(found, &query, context).await
+        });
+        let mut results = ask_each(asks).await;
+        // A client's own retry would begin anew, and erase the value for which a partition has refused.
+        let is_unsafe = |result: &Result<KeyMatches, Failure>| {
+            result.as_ref().is_err_and(|it| !it.is_safe_to_retry())
+        };
+        if let Some(first) = results.iter().position(is_unsafe) {
+            results.swap(0, first);
+        }
+        results.into_iter().collect()
+    }
+
+    async fn search_partition(
         &self,
         found: &Found,
-        key: &Bytes,
-        below: u64,
+        query: &KeyQuery,
         context: &CallContext,
-    ) -> Result<KeySearched, Failure> {
-        let search = KeySearch {
-            topic: found.topic.name.clone(),
-            topic_id: found.topic.topic_id,
-            partition: found.index,
-            key: key.clone(),
-            below,
-        };
-        let effect = match below {
-            0 => Effect::Reads,
-            _ => Effect::Writes,
-        };
-        let local = |replica| Box::pin(self.search_key_here(replica, found, &search, context));
+    ) -> Result<KeyMatches, Failure> {
+        let effect = query.within.map_or(Effect::Writes, |_| Effect::Reads);
+        let local = |replica| Box::pin(self.search_key_here(replica, found, query, context));
         let leader = self.router.leader(found, effect, context);
-        leader.call(forwarded::search_key(&search), local).await
+        leader.call(forwarded::search_key(query), local).await
     }
 
     /// Serves [`forwarded::search_key`].
     pub(crate) async fn search_forwarded(
         &self,
-        search: &KeySearch,
+        query: &KeyQuery,
         context: &CallContext,
-    ) -> Result<KeySearched, Failure> {
-        let topic = (search.topic.as_str(), search.topic_id);
-        let look = |state: &ControllerState| partition_by_id(state, topic, search.partition);
+    ) -> Result<KeyMatches, Failure> {
+        let topic = (query.topic.as_str(), query.topic_id);
+        let look = |state: &ControllerState| partition_by_id(state, topic, query.partition);
         let found = self.router.look_up(context, look).await?;
-        self.search_partition(&found, &search.key, search.below, context)
-            .await
+        self.search_partition(&found, query, context).await
     }
 
     async fn search_key_here(
         &self,
         replica: Arc<dyn Replica>,
         found: &Found,
-        search: &KeySearch,
+        query: &KeyQuery,
         context: &CallContext,
-    ) -> Result<KeySearched, Failure> {
+    ) -> Result<KeyMatches, Failure> {
         self.node.check_leads(replica.as_ref(), found.group().0)?;
         confirm_leader(replica.as_ref(), context.deadline).await?;
-        let has_uploads = replica
-            .history()
-            .is_some_and(|history| history.manifest().has_uploads());
-        if has_uploads {
-            let partition = self.node.label(found.group());
-            let problem = format!("{partition} cannot be compacted: {IN_BUCKET}");
-            return Err(Failure::invalid("topic", problem));
+        let end = replica.offsets().commit;
+        // An earlier leader's clock may have been ahead.
+        let last = replica.stamp_at(end.saturating_sub(1)).await;
+        let last_us = last.map_err(|error| read_failure_at(replica.as_ref(), end, error))?;
+        let until_us = self.clock.now_micros().max(last_us.unwrap_or(0));
+        let offsets = 0..query.below.min(end);
+        let search = self
+            .search(replica.as_ref(), &query.key, offsets, query.within, context)
+            .await?;
+        let has_tombstone = query.within.is_none() && !search.keys.is_empty();
+        if has_tombstone {
+            self.write_tombstones(replica, found, query, &search.keys, context)
+                .await?;
         }
-        let (key, below) = (&search.key, search.below);
-        let has_value = self.has_value(replica.as_ref(), key, 0..below, context);
-        if has_value.await? {
-            return self
-                .write_tombstone(replica, found, key, below, context)
-                .await;
-        }
-        Ok(KeySearched {
-            end: replica.offsets().commit,
-            tombstone_epoch: None,
+        Ok(KeyMatches {
+            end,
+            until_us,
+            has_tombstone,
+            ..search.matches
         })
     }
 
     /// Every second try holds back the producers, since the end of a busy log moves before a tombstone gets there.
-    async fn write_tombstone(
+    async fn write_tombstones(
         &self,
         replica: Arc<dyn Replica>,
         found: &Found,
-        key: &Bytes,
-        mut searched: u64,
+        query: &KeyQuery,
+        keys: &BTreeSet<Vec<u8>>,
         context: &CallContext,
-    ) -> Result<KeySearched, Failure> {
-        let (tombstone, mut holds) = (self.tombstone_of(key)?, false);
+    ) -> Result<(), Failure> {
+        let (tombstones, mut searched, mut holds) = (self.tombstones_of(keys)?, query.below, false);
+        let key = ErasedKey {
+            until_us: u64::MAX,
+            ..query.key.clone()
+        };
         while !context.left().is_zero() {
             let _held = holds.then(|| self.produce.hold(found.group()));
             await_commits(replica.as_ref(), context).await?;
             let end = replica.offsets().commit;
-            let has_value = self.has_value(replica.as_ref(), key, searched..end, context);
-            if has_value.await? {
+            let later = self
+                .search(replica.as_ref(), &key, searched..end, None, context)
+                .await?;
+            if later.matches.messages > 0 {
                 let message = "the key was written again after the erasure began, and a tombstone would delete that value too: stop the key's writer first";
                 return Err(Failure::new(Reason::Stale, message));
             }
             let (produce, leader) = (&self.produce, Arc::clone(&replica));
-            let appended = produce.append_tombstone(&tombstone, found, leader, end, context);
-            match appended.await {
+            match produce
+                .append_tombstone(&tombstones, found, leader, end, context)
+                .await
+            {
                 Err(failure) if failure.reason == Reason::OffsetMismatch => {}
-                other => {
-                    return other.map(|stored| KeySearched {
-                        end: stored.last_offset + 1,
-                        tombstone_epoch: Some(stored.epoch),
-                    });
-                }
+                other => return other.map(drop),
             }
             (searched, holds) = (end, !holds);
         }
         Err(out_of_time())
     }
 
-    /// Whether the key may have a value at these committed offsets. Those of open and aborted transactions count. So does a gap,
-    /// since a replica that has its batches can fill it until it is compacted.
-    async fn has_value(
-        &self,
-        replica: &dyn Replica,
-        key: &Bytes,
-        offsets: Range<u64>,
-        context: &CallContext,
-    ) -> Result<bool, Failure> {
-        // The rest of the time lets the failure reach the client.
-        let within = context.left() * 9 / 10;
-        let found = timeout(within, self.read_for_value(replica, key, offsets, context)).await;
-        found.unwrap_or_else(|_| Err(out_of_time()))
+    /// One batch. An error does not show a key.
+    fn tombstones_of(&self, keys: &BTreeSet<Vec<u8>>) -> Result<Bytes, Failure> {
+        let headers = HashMap::from([(ERASURE_HEADER.to_owned(), true.to_string())]);
+        let tombstones = keys.iter().map(|key| Draft {
+            key: Some(key),
+            payload: &[],
+            headers: &headers,
+            tombstone: true,
+        });
+        self.produce.build(tombstones).map_err(|_| {
+            let limit = self.node.batch_limits().max_batch_bytes;
+            Failure::invalid(
+                "key",
+                format!("its tombstone must fit in limits.max_batch_bytes, which is {limit}"),
+            )
+        })
     }
 
-    async fn read_for_value(
+    /// The messages of open and aborted transactions count. With `within`, it returns what it has found by then.
+    async fn search(
         &self,
         replica: &dyn Replica,
-        key: &Bytes,
+        key: &ErasedKey,
         mut offsets: Range<u64>,
+        within: Option<Duration>,
         context: &CallContext,
-    ) -> Result<bool, Failure> {
+    ) -> Result<Search, Failure> {
+        // The rest of the time lets a failure reach the client.
+        let deadline =
+            Instant::now() + within.unwrap_or(Duration::MAX).min(context.left() * 9 / 10);
+        let (mut marks, mut search) = (Marks::default(), Search::default());
+        marks.add(key, offsets.end);
+        let marks = Arc::new(marks);
         while !offsets.is_empty() {
-            let (from, key, wanted) = (offsets.start, key.clone(), offsets.clone());
-            let (found, next) = match replica.read(from, offsets.end, READ_BYTES).await {
-                Ok(read) if read.next_offset > from => {
-                    let (batches, next) = (read.batches, read.next_offset);
-                    let look = move || any_value(batches.into_iter().map(Ok), &key, &wanted);
-                    let found = self
+            let from = offsets.start;
+            let read = timeout_at(deadline, replica.read(from, offsets.end, READ_BYTES)).await;
+            offsets.start = match read.ok().filter(|_| Instant::now() < deadline) {
+                Some(Ok(read)) if read.next_offset > from => {
+                    let (marks, batches) = (Arc::clone(&marks), read.batches);
+                    let look = move || search.take(&marks, &batches, from);
+                    let looked = self
                         .node
                         .compute_in_turn(context.reader(), READ_BYTES, look);
-                    (found.await?, next)
+                    search = looked.await?.map_err(Failure::internal)?;
+                    read.next_offset
                 }
-                Ok(_) => return Err(Failure::internal(format!("no batch has offset {from}"))),
-                Err(ReadError::BelowStart { start, .. }) if start > from => {
-                    (has_trimmed_value(replica, start, key, wanted).await, start)
+                Some(Err(ReadError::BelowStart { start, .. })) if start > from => start,
+                _ if within.is_some() => return Ok(search),
+                Some(Ok(_)) => {
+                    return Err(Failure::internal(format!("no batch has offset {from}")));
                 }
-                Err(error) => return Err(read_failure_at(replica, from, error)),
+                Some(Err(error)) => return Err(read_failure_at(replica, from, error)),
+                None => return Err(out_of_time()),
             };
-            if found.map_err(Failure::internal)? {
-                return Ok(true);
-            }
-            offsets.start = next;
         }
-        Ok(false)
+        search.matches.is_complete = true;
+        Ok(search)
     }
-}
-
-/// Searches the history file that holds the log's `start`. It may be compacted already, and then only a tombstone brings the pass
-/// that removes its trimmed records. Those of a segment go with the pass that the erasure asks for anyway.
-async fn has_trimmed_value(
-    replica: &dyn Replica,
-    start: u64,
-    key: Bytes,
-    offsets: Range<u64>,
-) -> io::Result<bool> {
-    let Some(history) = replica.history() else {
-        return Ok(false);
-    };
-    let manifest = history.manifest();
-    let Some(row) = manifest.row_at(start).filter(|row| row.from < start) else {
-        return Ok(false);
-    };
-    let (row, journal) = (row.clone(), history.local_journal());
-    let io = journal.io().clone();
-    let look = move || any_value(journal.read_row(&row)?, &key, &offsets);
-    offloaded(&io, look).await?
-}
-
-fn any_value(
-    batches: impl Iterator<Item = io::Result<StampedBatch>>,
-    key: &[u8],
-    offsets: &Range<u64>,
-) -> io::Result<bool> {
-    for batch in batches {
-        let batch = batch?;
-        let mut is_found = batch.is_stand_in()
-            && batch.base_offset() < offsets.end
-            && batch.next_offset() > offsets.start;
-        let look = |record: Record<'_>| {
-            let is_value = record.key == Some(key) && !record.is_tombstone;
-            is_found |= is_value && offsets.contains(&record.offset);
-        };
-        for_each_record(&batch, look).map_err(io::Error::other)?;
-        if is_found {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 fn out_of_time() -> Failure {

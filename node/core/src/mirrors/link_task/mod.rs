@@ -9,6 +9,7 @@
 //! * A new mirror is readable only after its first checkpoint, so it gets a partial one. The mirrors that are behind then count as
 //!   left out until the next whole one.
 
+mod erasures;
 mod floors;
 mod notes;
 mod read;
@@ -58,6 +59,7 @@ struct LinkTask {
     notes: LinkNotes,
     /// A problem for each group whose offsets the last checkpoint could not store.
     refused_groups: Vec<String>,
+    erasures: erasures::Followed,
 }
 
 pub(super) async fn run(mirrors: Arc<Mirrors>, link: String) {
@@ -74,6 +76,7 @@ pub(super) async fn run(mirrors: Arc<Mirrors>, link: String) {
         checkpoints: 0,
         notes: LinkNotes::default(),
         refused_groups: Vec::new(),
+        erasures: erasures::Followed::default(),
     };
     loop {
         let (next, spec) = (Instant::now() + interval, task.spec());
@@ -201,6 +204,13 @@ impl LinkTask {
         let synced = mirrors.sync(&self.link, &survey, at_us).await;
         problems.extend(synced.problems.into_values());
         self.notes.withheld = synced.withheld;
+        if let Some(source) = client
+            .source
+            .imprint()
+            .filter(|_| survey.cluster_id == link.spec.cluster_id)
+        {
+            problems.extend(Box::pin(self.follow_erasures(source, &report)).await);
+        }
         if let Err(failure) = Box::pin(mirrors.adopt_default(&client, &self.link)).await {
             tracing::debug!(%failure, "a link has not got its default yet");
         }

@@ -37,6 +37,8 @@ pub(super) struct Exchange {
     waiters: Vec<Waiter>,
     /// The holder and the partition id of each acknowledgement.
     acknowledged: Vec<(u64, u64)>,
+    /// These are closed when it ends.
+    pub awaited_by: Vec<tokio::sync::oneshot::Sender<()>>,
 }
 
 /// An exchange that is being put together.
@@ -194,6 +196,7 @@ impl Dispatcher {
             purposes,
             mut waiters,
             acknowledged,
+            ..
         } = self.exchange.take().unwrap_or_default();
         for (holder, id) in acknowledged {
             if self.invitations.note_acknowledgement(holder)

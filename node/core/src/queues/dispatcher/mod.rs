@@ -64,6 +64,8 @@ pub(super) struct Order {
     pub waiter: Option<Waiter>,
     /// The reply is whether this node needs them.
     pub invitations: Option<(InviteMembers, oneshot::Sender<bool>)>,
+    /// Has all batches dropped. It is closed once no claim on them is in flight.
+    pub forget: Option<oneshot::Sender<()>>,
 }
 
 pub(super) struct PendingAck {
@@ -278,6 +280,12 @@ impl Dispatcher {
 
     fn admit(&mut self, order: Order) {
         self.acks.extend(order.acks);
+        if let Some(reply) = order.forget {
+            self.slots.values_mut().for_each(Slot::forget_batches);
+            if let Some(exchange) = &mut self.exchange {
+                exchange.awaited_by.push(reply);
+            }
+        }
         if let Some((call, reply)) = order.invitations {
             let _ = reply.send(self.invitations.receive(NodeId(call.node), &call.members));
         }

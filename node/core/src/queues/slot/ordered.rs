@@ -116,6 +116,14 @@ impl Slot {
         }
     }
 
+    /// After an erasure. This also ends a read that may have begun before it.
+    pub fn forget_batches(&mut self) {
+        self.clear_log(0);
+        if let (Some(ordered), View::Present(queue)) = (&mut self.ordered, &self.view) {
+            ordered.window.note_compaction(queue);
+        }
+    }
+
     pub fn note_held_key(&mut self) {
         if let Some(ordered) = &mut self.ordered {
             ordered.window.note_held_key();

@@ -196,7 +196,7 @@ impl Pass<'_> {
             false => FileWriter::plain,
         };
         let output = offloaded(io, move || create(scratch, from)).await??;
-        let rewrite = Rewrite::new(Arc::clone(fates), output, self.visit.group.0, from);
+        let rewrite = Rewrite::new(Arc::<Fates>::clone(fates), output, self.visit.group.0, from);
         let rewrite = self.read(rows, rewrite).await?;
         let expired_tombstone = rewrite.expired_tombstone;
         let (row, scratch) = offloaded(io, move || rewrite.finish()).await??;
@@ -241,7 +241,11 @@ impl Pass<'_> {
     async fn run_step(&self, step: Step, built: Option<Scratch>) -> Result<(), StepError> {
         let confirmed = self.visit.confirm_settings().await;
         let confirmed = Mutex::new(confirmed.ok_or(StepError::NotWanted)?);
-        let is_wanted = || confirmed.lock().age() < CONFIRMATION_LASTS && self.visit.may_compact();
+        let is_wanted = || {
+            confirmed.lock().age() < CONFIRMATION_LASTS
+                && self.visit.may_compact()
+                && !self.history.manifest().has_uploads()
+        };
         let renew = async {
             loop {
                 tokio::time::sleep(CONFIRM_EVERY).await;

@@ -147,7 +147,7 @@ pub(super) async fn produce(
     let partition = hash.map_or(new.partition, |hash| hash.partition(&key, count));
     let schemas = [key_schema, value_schema];
     let draft = Draft {
-        key: &key,
+        key: Some(&key[..]).filter(|key| !key.is_empty()),
         payload: &value,
         headers: &new.headers,
         tombstone: new.value.is_none(),

@@ -8,7 +8,7 @@ use imprint_raft::{
     causes::with_causes,
     consensus::{
         GroupSpec, Groups, Machine, OpenGroupError,
-        history::{ErasureProof, confirm_erasure},
+        history::{ErasurePass, ErasureProof, confirm_erasure},
     },
     disk::Io,
     rpc::PeerTable,
@@ -115,10 +115,10 @@ impl Replicas for RaftReplicas {
 
     async fn confirm_erasure(
         &self,
-        ends: &BTreeMap<u64, u64>,
+        passes: &BTreeMap<u64, ErasurePass>,
         replicas: &BTreeMap<u64, u64>,
     ) -> std::io::Result<ErasureProof> {
-        confirm_erasure(&self.groups, ends, replicas).await
+        confirm_erasure(&self.groups, passes, replicas).await
     }
 }
 

@@ -1,4 +1,4 @@
-//! Finds out up to which offset a replica's files hold only compacted records.
+//! Finds out up to which offset a replica has only the files that its manifest names.
 
 use std::io;
 
@@ -9,15 +9,15 @@ use crate::journal::history::Row;
 const BATCH_FILES: [&str; 2] = [".seg", ".seg.mend"];
 
 impl Directory {
-    /// The offset below which every record in the replica's files has survived a pass. It goes by the directories, since a
+    /// The first offset of any segment or replaced history file. It goes by the directories, since a
     /// replaced file stays for a while. Makes the deletions durable. Blocks.
-    pub fn first_uncompacted(&self) -> io::Result<u64> {
+    pub fn first_unnamed(&self) -> io::Result<u64> {
         // A file that is being built or copied may have any offsets, and may come from an older manifest.
         if !self.inventory.lock().live_scratch_ids.is_empty() {
             return Ok(0);
         }
         let (disk, manifest) = (self.disk(), self.journal.manifest());
-        let mut lowest = manifest.first_uncompacted().unwrap_or(u64::MAX);
+        let mut lowest = u64::MAX;
         let history = self.journal.history_dir();
         // In the order in which an adoption moves batches, so that none is missed on its way.
         for dir in [self.journal.dir(), history.as_path()] {

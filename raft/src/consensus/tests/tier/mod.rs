@@ -13,8 +13,8 @@ use super::super::history::{
 use super::super::{Group, GroupsConfig, Reconfigured};
 use super::cluster::{TestCluster, deadline, io_on, leader};
 use super::history_files::{
-    GROUP, Replicas, adopt, files, first_row, flip_bit, follower, path, run_merge, term,
-    until_equal, voters, with_history, with_spare_replica, write,
+    GROUP, Replicas, adopt, files, first_row, flip_bit, follower, path, term, until_equal, voters,
+    with_history, with_spare_replica, write,
 };
 use crate::causes::with_causes;
 use crate::disk::{RealDisk, SpaceLevel};
@@ -155,7 +155,6 @@ async fn read_all(group: &Arc<Group>) -> Result<(), String> {
 async fn evicted_rows_are_read_from_a_peer_and_then_from_the_bucket() {
     let tiered = Tiered::uploaded().await;
     assert_eq!(tiered.upload().await, Ok(0));
-    assert_eq!(run_merge(&tiered.leader()).await, Err(StepError::NotWanted));
     // The first replica is the oldest, and would download the objects whole.
     let mut followers = tiered.replicas.iter().filter(|(_, it)| !it.is_leader());
     let (id, group) = followers.next_back().expect("a follower");

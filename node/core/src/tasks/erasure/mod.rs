@@ -1,5 +1,9 @@
-//! Drives the running erasures while this node leads the controller. Without any, it only watches the controller's state.
+//! Drives the running erasures while this node leads the controller, and rewrites the partitions that it leads. Without any, it
+//! only watches the controller's state.
 
+mod pass;
+
+use super::patrol::patrol;
 use crate::{CONTROLLER, Core};
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout};
@@ -14,6 +18,7 @@ pub(crate) async fn run(core: Arc<Core>) {
         biased;
         _ = core.node.stopped() => {}
         () = Box::pin(drive(&core)) => {}
+        () = Box::pin(patrol::<pass::Erase>(&core)) => {}
     }
 }
 

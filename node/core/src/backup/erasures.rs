@@ -1,0 +1,214 @@
+//! Keeps erased messages out of restores. Backups carry the record of erased keys, and a restored topic opens only after the
+//! erasures that its backup lacks were repeated there.
+
+use super::Backups;
+use imprint_node_base::{
+    access::{Part, Right},
+    change::Verdict,
+    failure::{Failure, Subreason},
+    finding::Code,
+    request::CallContext,
+    support::btree,
+};
+use imprint_node_state::controller::{
+    ControllerState, TopicRecord,
+    erasures::{ErasurePhase, ErasureRecord, ImportErasures, StartErasure, in_pages},
+};
+use imprint_proto::{envelope, v1};
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::time::timeout;
+
+impl Backups<'_> {
+    pub async fn export_erasures(
+        &self,
+        request: v1::ExportErasuresRequest,
+        context: &CallContext,
+    ) -> Result<v1::ExportErasuresResponse, Failure> {
+        self.node.check_formed()?;
+        let (state, filter) = (
+            self.router.current_state(context).await?,
+            self.filter(true, context),
+        );
+        let known = &state.sections.erasures;
+        let mut response = v1::ExportErasuresResponse {
+            revision: known.revision,
+            forgotten_us: known.forgotten_us,
+            ..Default::default()
+        };
+        if request.known_revision != Some(known.revision) {
+            let records = known.all_after(request.after_id);
+            let records = records.filter(|(_, it)| {
+                it.repeats.is_empty() && filter.allows(Right::Read, Part::Topic(&it.topic))
+            });
+            let mut pages = in_pages(records, |(_, record)| record).peekable();
+            let page = pages.next().unwrap_or_default();
+            response.next_id = page
+                .last()
+                .filter(|_| pages.peek().is_some())
+                .map_or(0, |(id, _)| *id);
+            response.records.extend(
+                page.iter()
+                    .map(|(_, record)| envelope::encode_checked(record)),
+            );
+        }
+        filter.finish(response)
+    }
+
+    pub async fn import_erasures(
+        &self,
+        request: v1::ImportErasuresRequest,
+        context: &CallContext,
+    ) -> Result<v1::ImportErasuresResponse, Failure> {
+        let records = request.records.into_iter().map(envelope::decode_checked);
+        let records: Result<Vec<ErasureRecord>, _> = records.collect();
+        let records = records.map_err(|error| Failure::invalid("records", error.to_string()))?;
+        self.import(records, &request.topic, request.forgotten_us, context)
+            .await?;
+        Ok(v1::ImportErasuresResponse {})
+    }
+
+    /// With a `name`, the records become that topic's.
+    async fn import(
+        &self,
+        mut records: Vec<ErasureRecord>,
+        name: &str,
+        forgotten_us: u64,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        for record in &mut records {
+            (record.topic_id, record.quarantined, record.letters) = Default::default();
+            if !name.is_empty() {
+                name.clone_into(&mut record.topic);
+            }
+        }
+        let mut pages = Vec::from_iter(in_pages(records, |record| record));
+        pages.extend((pages.is_empty() && forgotten_us > 0).then(Vec::new));
+        for records in pages {
+            self.control
+                .mutate(
+                    ImportErasures {
+                        records,
+                        forgotten_us,
+                    },
+                    context,
+                )
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Gives a topic that is restored under another name the erasures of its original.
+    pub(super) async fn copy_erasures(
+        &self,
+        (original, name): (&str, &str),
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let state = self.node.controller();
+        let all = state
+            .sections
+            .erasures
+            .all_after(0)
+            .map(|(_, record)| record);
+        let records = Vec::from_iter(
+            all.filter(|it| it.topic == original && original != name && it.key.is_some()),
+        );
+        self.import(records, name, 0, context).await
+    }
+
+    /// Refuses a backup from before an erasure that cannot be repeated in one of these topics, unless the caller accepts that.
+    pub(super) fn check_erasures_known(
+        &self,
+        names: &BTreeSet<&str>,
+        (backup_us, forgotten_us): (u64, u64),
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let state = self.node.controller();
+        let known = &state.sections.erasures;
+        let keyless = known
+            .all_after(0)
+            .map(|(_, it)| it)
+            .filter(|it| it.is_keyless() && names.contains(it.topic.as_str()));
+        let keyless = keyless.filter(|it| it.ended_us() > backup_us).map(|it| {
+            let text = format!(
+                "the backup is older than an erasure in topic {} that kept no record of its key",
+                it.topic
+            );
+            (
+                it.topic.clone(),
+                Code::BringsBack.about_topic(&it.topic, text),
+            )
+        });
+        let forgotten = (known.forgotten_us.max(forgotten_us) > backup_us).then(|| {
+            Code::BringsBack
+                .about_cluster("the backup is older than an erasure that is no longer on record")
+        });
+        context.settle(Verdict::of(
+            btree::map(keyless).into_values().chain(forgotten),
+        ))
+    }
+
+    /// Returns once the topics that `is_restored` have none of the erased messages. `done` has the tokens of the erasures that the
+    /// backup reflects.
+    pub(super) async fn repeat_erasures(
+        &self,
+        is_restored: impl Fn(&ControllerState, &TopicRecord) -> bool,
+        done: &[u64],
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let (state, done) = (
+            self.router.current_state(context).await?,
+            btree::set(done.iter().copied()),
+        );
+        let (mut due, mut covered) = (
+            BTreeMap::<u64, (&TopicRecord, BTreeSet<u64>)>::new(),
+            BTreeSet::new(),
+        );
+        for (id, record) in state.sections.erasures.all_after(0) {
+            let Some(topic) = state
+                .topics
+                .get(&record.topic)
+                .filter(|topic| is_restored(&state, topic))
+            else {
+                continue;
+            };
+            if record.key.is_some() && !done.contains(&record.token) {
+                due.entry(topic.topic_id)
+                    .or_insert((topic, BTreeSet::new()))
+                    .1
+                    .insert(id);
+            } else if record.topic_id == topic.topic_id
+                && !matches!(state.erasure_phase(&record), ErasurePhase::Stopped(_))
+            {
+                covered.extend(record.repeats);
+            }
+        }
+        for (topic, ids) in due.values().filter(|(_, ids)| !ids.is_subset(&covered)) {
+            let erasure = state.repetition(topic, ids.clone(), self.clock.now_micros());
+            self.control
+                .mutate(StartErasure { erasure, parent: 0 }, context)
+                .await?;
+        }
+        // The last command may not be applied here yet.
+        self.router.catch_up_with_controller(context).await?;
+        let (mut states, ids) = (
+            self.node.controller.clone(),
+            Vec::from_iter(due.into_keys()),
+        );
+        let runs =
+            |state: &ControllerState| ids.iter().any(|id| state.erasures_in(*id).next().is_some());
+        _ = timeout(context.left() / 2, states.wait_for(|state| !runs(state)))
+            .await
+            .is_ok();
+        let state = self.node.controller();
+        let mut running = state
+            .running_erasures()
+            .filter(|(_, it)| ids.contains(&it.topic_id));
+        match running.next() {
+            None => Ok(()),
+            Some((_, erasure)) => Err(Subreason::ErasureRunning.failure(format!(
+                "erased keys are being removed again; `{}` says what that waits for",
+                imprint_node_base::support::suggest::suggest("topic erasures").arg(&erasure.topic)
+            ))),
+        }
+    }
+}

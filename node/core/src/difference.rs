@@ -12,7 +12,6 @@ use imprint_node_base::{
 use imprint_node_state::controller::{
     ControllerState, TopicRecord,
     configs::{DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, Definition, GROUP, directs},
-    judged::Premise,
     settings::Settings,
 };
 use imprint_proto::v1;
@@ -112,18 +111,6 @@ impl<'a> Difference<'a> {
             all.extend(user_edits(old, new));
         }
         all
-    }
-
-    /// All that the checks read of `before`.
-    pub fn read_by_checks(&self) -> Premise {
-        let has_groups = !self.groups().is_empty();
-        let parts = Premise {
-            topics: Vec::from_iter(self.topics.iter().map(|(old, _)| old.name.clone())),
-            has_users: has_groups || self.users().is_some(),
-            has_groups: has_groups || !self.topics.is_empty(),
-            digest: 0,
-        };
-        parts.taken_from(self.before)
     }
 
     /// A digest of what the change replaces.

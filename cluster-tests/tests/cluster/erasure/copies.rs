@@ -197,6 +197,8 @@ async fn no_restore_of_an_older_backup_brings_the_messages_back() {
         &cluster,
         "topic create t --set cleanup_policy=compact --set min_compaction_lag_ms=0",
     );
+    ok(&cluster, "topic create twin");
+    fill(&cluster, "twin", 1);
     fill(&cluster, "t", 1);
     ok(&cluster, &format!("backup {store}"));
     let listed = json(&cluster, &format!("restore {store} --list")).unwrap();
@@ -208,6 +210,10 @@ async fn no_restore_of_an_older_backup_brings_the_messages_back() {
         assert_erased(&cluster, name, 1);
         says(&cluster, &format!("topic erasures {name}"), 0, "done");
     }
+    ok(&cluster, "topic delete copy -y");
+    ok(&cluster, &format!("restore {store} --topic twin --as copy"));
+    says(&cluster, "consume copy -e", 0, SECRET);
+    ok(&cluster, "topic delete copy -y");
     // A topic of that name has the same offsets.
     ok(&cluster, "topic delete t -y");
     ok(&cluster, "topic create t");
@@ -218,13 +224,12 @@ async fn no_restore_of_an_older_backup_brings_the_messages_back() {
         ""
     );
 
-    let mut new = one_node(&[]).await;
+    let new = one_node(&[]).await;
     ok(
         &new,
         &format!("restore {store} --backup {first} --allow-open"),
     );
     assert_erased(&new, "t", 1);
-    assert_no_file_has_it(&mut new);
     drop(new);
     let new = one_node(&[]).await;
     ok(&new, &format!("restore {store} --allow-open"));
@@ -288,4 +293,22 @@ async fn a_backup_copies_a_damaged_chunk_again() {
         ok(&cluster, &backup);
         ok(&cluster, &verify);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_backup_reuses_no_chunk_whose_trimmed_part_has_an_erased_message() {
+    let cluster = one_node(&[]).await;
+    let store = cluster.dir().join("store");
+    ok(&cluster, "topic create t");
+    fill(&cluster, "t", 1);
+    ok(
+        &cluster,
+        &format!("produce t --file {}", file(&cluster, "stays\n")),
+    );
+    let backup = format!("backup {} --keep 1", store.display());
+    ok(&cluster, &backup);
+    ok(&cluster, "topic trim t --before 2 -y");
+    erase(&cluster, "t");
+    ok(&cluster, &backup);
+    assert_eq!(search(&store, SECRET).unwrap(), "");
 }

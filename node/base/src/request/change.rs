@@ -58,6 +58,8 @@ pub struct Outcome {
     pub refused: Vec<String>,
     /// The nodes that may not have applied it.
     pub unconfirmed: Vec<u64>,
+    /// A revocation has found no such right.
+    pub has_found_nothing: bool,
 }
 
 /// The part of a call's context that is about its change.
@@ -190,10 +192,14 @@ impl CallContext {
                 .filter(|_| outcome.verdict.closes);
             Vec::from_iter(nodes.map(u64::to_string)).join(", ")
         });
+        let made = match self.outcome(|outcome| outcome.has_found_nothing) {
+            true => "no such right is stored, so check its spelling. If it was just revoked,",
+            false => "the change is made, but",
+        };
         match nodes.is_empty() || self.is_kafka {
             true => Ok(()),
             false => Err(Subreason::NodeUnconfirmed.failure(format!(
-                "the change is made, but node {nodes} has not confirmed it. If that node is running, it allows the former access until it \
+                "{made} node {nodes} has not confirmed it. If that node is running, it allows the former access until it \
                  hears from the others: reconnect or stop it"
             ))),
         }

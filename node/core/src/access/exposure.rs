@@ -156,10 +156,17 @@ impl Access {
         (source, target): (&str, &str),
         context: &CallContext,
     ) -> Option<Finding> {
-        let mut bindings = users.bindings.sorted.iter();
-        let is_denied =
-            bindings.any(|one| one.deny && pattern_covers(&one.name, one.prefix, source));
-        is_denied.then(|| self.opened_copy(users, (source, target), &[Verdict::Denied], context))?
+        let bindings = users.bindings.sorted.iter();
+        let mut denials =
+            bindings.filter(|one| one.deny && pattern_covers(&one.name, one.prefix, source));
+        denials.find_map(|one| {
+            self.opened_copy(
+                users,
+                (source, target),
+                (&[Verdict::Denied], Some(one)),
+                context,
+            )
+        })
     }
 
     /// A risk if someone can read `copy` whose verdict on `original` is one of `lacked`.
@@ -167,7 +174,7 @@ impl Access {
         &self,
         users: &Users,
         (original, copy): (&str, &str),
-        lacked: &[Verdict],
+        (lacked, denial): (&[Verdict], Option<&Binding>),
         context: &CallContext,
     ) -> Option<Finding> {
         Guard::CopyIsJudged.is_in().then_some(())?;
@@ -176,7 +183,7 @@ impl Access {
             before: Resource::Topic(original),
             after: Resource::Topic(copy),
         }];
-        let (who, _) = self.first_gainer([users, users], (&probes, lacked), None, context)?;
+        let (who, _) = self.first_gainer([users, users], (&probes, lacked), denial, context)?;
         let source = match self.may(context, Right::Describe, Resource::Topic(original)) {
             true => format!("topic {original:?}"),
             false => "a topic".to_owned(),

@@ -9,6 +9,7 @@ use imprint_node_base::{
     finding::Code,
     request::CallContext,
     support::btree,
+    version::LASTING_ERASURE,
 };
 use imprint_node_state::controller::{
     ControllerState, TopicRecord,
@@ -31,25 +32,35 @@ impl Backups<'_> {
         );
         let known = &state.sections.erasures;
         let mut response = v1::ExportErasuresResponse {
-            revision: known.revision,
+            // The caller's rights decide what it gets.
+            revision: known.revision.wrapping_add(state.sections.users.revision),
             forgotten_us: known.forgotten_us,
             ..Default::default()
         };
-        if request.known_revision != Some(known.revision) {
+        if request.known_revision != Some(response.revision)
+            && state.versions.is_on(LASTING_ERASURE)
+        {
             let records = known.all_after(request.after_id);
-            let records = records.filter(|(_, it)| {
-                it.repeats.is_empty() && filter.allows(Right::Read, Part::Topic(&it.topic))
-            });
+            let records = records.filter(|(_, it)| it.repeats.is_empty() && it.original.is_empty());
             let mut pages = in_pages(records, |(_, record)| record).peekable();
             let page = pages.next().unwrap_or_default();
             response.next_id = page
                 .last()
                 .filter(|_| pages.peek().is_some())
                 .map_or(0, |(id, _)| *id);
-            response.records.extend(
-                page.iter()
-                    .map(|(_, record)| envelope::encode_checked(record)),
-            );
+            for (_, record) in page {
+                let letters = Vec::from_iter(
+                    record
+                        .letter_topics
+                        .keys()
+                        .map(|name| record.of_letters(name)),
+                );
+                let all = [record].into_iter().chain(letters);
+                let allowed = all.filter(|it| filter.allows(Right::Read, Part::Topic(&it.topic)));
+                response
+                    .records
+                    .extend(allowed.map(|it| envelope::encode_checked(&it)));
+            }
         }
         filter.finish(response)
     }
@@ -62,7 +73,9 @@ impl Backups<'_> {
         let records = request.records.into_iter().map(envelope::decode_checked);
         let records: Result<Vec<ErasureRecord>, _> = records.collect();
         let records = records.map_err(|error| Failure::invalid("records", error.to_string()))?;
-        self.import(records, &request.topic, request.forgotten_us, context)
+        // One topic's restore says nothing about the others.
+        let forgotten_us = request.forgotten_us * u64::from(request.topic.is_empty());
+        self.import(records, &request.topic, forgotten_us, context)
             .await?;
         Ok(v1::ImportErasuresResponse {})
     }
@@ -77,8 +90,9 @@ impl Backups<'_> {
     ) -> Result<(), Failure> {
         for record in &mut records {
             (record.topic_id, record.quarantined, record.letters) = Default::default();
-            if !name.is_empty() {
-                name.clone_into(&mut record.topic);
+            record.letter_topics.clear();
+            if !name.is_empty() && name != record.topic {
+                record.original = std::mem::replace(&mut record.topic, name.to_owned());
             }
         }
         let mut pages = Vec::from_iter(in_pages(records, |record| record));
@@ -109,9 +123,9 @@ impl Backups<'_> {
             .erasures
             .all_after(0)
             .map(|(_, record)| record);
-        let records = Vec::from_iter(
-            all.filter(|it| it.topic == original && original != name && it.key.is_some()),
-        );
+        let records = Vec::from_iter(all.filter(|it| {
+            it.topic == original && original != name && it.key.is_some() && it.original.is_empty()
+        }));
         self.import(records, name, 0, context).await
     }
 
@@ -152,6 +166,7 @@ impl Backups<'_> {
     pub(super) async fn repeat_erasures(
         &self,
         is_restored: impl Fn(&ControllerState, &TopicRecord) -> bool,
+        is_due: impl Fn(&ErasureRecord) -> bool,
         done: &[u64],
         context: &CallContext,
     ) -> Result<(), Failure> {
@@ -171,7 +186,7 @@ impl Backups<'_> {
             else {
                 continue;
             };
-            if record.key.is_some() && !done.contains(&record.token) {
+            if record.key.is_some() && is_due(&record) && !done.contains(&record.token) {
                 due.entry(topic.topic_id)
                     .or_insert((topic, BTreeSet::new()))
                     .1

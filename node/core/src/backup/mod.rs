@@ -362,7 +362,13 @@ impl Backups<'_> {
             let restore = &state.sections.restore;
             restore.backup_id == backup_id && restore.filling.contains(&topic.topic_id)
         };
-        Box::pin(self.repeat_erasures(is_restored, &request.done_erasures, context)).await?;
+        Box::pin(self.repeat_erasures(
+            is_restored,
+            |it| it.original.is_empty(),
+            &request.done_erasures,
+            context,
+        ))
+        .await?;
         self.control
             .mutate(FinishRestore { backup_id }, context)
             .await?;

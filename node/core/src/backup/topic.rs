@@ -11,6 +11,7 @@ use imprint_node_base::{
 };
 use imprint_node_state::controller::{
     ControllerState, TopicRecord,
+    erasures::ErasureRecord,
     restore::topic::{BeginTopicRestore, FinishTopicRestore},
     settings,
 };
@@ -50,8 +51,12 @@ impl Backups<'_> {
         let names = (request.original_name.as_str(), begin.name.as_str());
         if !names.0.is_empty() {
             let (access, state) = (&self.node.access, self.node.controller());
-            let opened =
-                access.opened_copy(&state.sections.users, names, &[Denied, Silent], context);
+            let opened = access.opened_copy(
+                &state.sections.users,
+                names,
+                (&[Denied, Silent], None),
+                context,
+            );
             context.settle(Verdict::of(opened))?;
         }
         let times = (request.backup_us, request.forgotten_us);
@@ -96,7 +101,14 @@ impl Backups<'_> {
         let is_restored = |state: &ControllerState, topic: &TopicRecord| {
             topic.topic_id == topic_id && state.sections.restore.is_filling(topic)
         };
-        Box::pin(self.repeat_erasures(is_restored, &request.done_erasures, context)).await?;
+        // Other topics may have had this name.
+        let is_due = |record: &ErasureRecord| match request.original_name.as_str() {
+            "" => true,
+            original if original == name => record.original.is_empty(),
+            original => record.original == original,
+        };
+        Box::pin(self.repeat_erasures(is_restored, is_due, &request.done_erasures, context))
+            .await?;
         self.control
             .mutate(FinishTopicRestore { name, topic_id }, context)
             .await?;

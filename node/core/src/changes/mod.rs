@@ -90,10 +90,13 @@ impl Judge for Core {
     async fn judge(
         &self,
         command: &Bytes,
+        was_overtaken: bool,
         context: &CallContext,
     ) -> Result<(Verdict, Premise), Failure> {
         // Against an outdated state, a lower limit can look like a higher one.
-        if context.accepts(Code::DeletesTopic) || context.accepts(Code::DeletesMessages) {
+        if !was_overtaken
+            && (context.accepts(Code::DeletesTopic) || context.accepts(Code::DeletesMessages))
+        {
             let brief = context.within(CAUGHT_UP_WITHIN.min(context.left() / 8));
             _ = timeout_at(brief.deadline, self.router.current_state(&brief)).await;
         } else {
@@ -102,6 +105,6 @@ impl Judge for Core {
         let before = self.node.controller();
         let after = before.after(command);
         let verdict = judge(self, (&before, &after), context).await;
-        Ok((verdict, Difference::new(&before, &after).read_by_checks()))
+        Ok((verdict, Premise::of(&before, &after)))
     }
 }

@@ -17,6 +17,7 @@ use imprint_node_base::{
     request::CallContext,
     support::btree,
 };
+use imprint_node_state::controller::configs::OPEN_LETTERS_KEY;
 use imprint_node_state::controller::{ControllerState, configs::DEAD_LETTER_COPIES};
 use imprint_proto::v1::BindingResource;
 
@@ -145,7 +146,11 @@ async fn of_dead_letters(case: &Case<'_>, queue: &str) -> Vec<Finding> {
         )
     };
     let mut sources = named(after);
-    if copied_to(before, queue) == Some(target) {
+    let [had_consent, has_consent] = [before, after].map(|state| {
+        let configs = state.sections.configs.groups.get(queue);
+        configs.is_some_and(|all| all.contains_key(OPEN_LETTERS_KEY))
+    });
+    if copied_to(before, queue) == Some(target) && (had_consent || !has_consent) {
         sources = &sources - &named(before);
     } else {
         let as_node = CallContext::node(case.context.left() / 2);

@@ -5,7 +5,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use imprint_node_base::{
-    change::{Verdict, stale},
+    change::Verdict,
     failure::{Failure, Reason},
     request::CallContext,
     version::JUDGED_COMMANDS,
@@ -26,6 +26,7 @@ pub(crate) trait Judge: Send + Sync {
     async fn judge(
         &self,
         command: &Bytes,
+        was_overtaken: bool,
         context: &CallContext,
     ) -> Result<(Verdict, Premise), Failure>;
 }
@@ -40,12 +41,13 @@ impl Control {
     async fn judge(
         &self,
         command: &Bytes,
+        was_overtaken: bool,
         context: &CallContext,
     ) -> Result<(Verdict, Premise), Failure> {
         let judge = self.judge.get().and_then(Weak::upgrade);
         let judge =
             judge.ok_or_else(|| Failure::new(Reason::NotReady, "the node is shutting down"))?;
-        judge.judge(command, context).await
+        judge.judge(command, was_overtaken, context).await
     }
 
     /// Fails for a risk that [`Control::submit`] would refuse.
@@ -57,7 +59,7 @@ impl Control {
         if !context.is_judged() {
             return Ok(());
         }
-        let (mut verdict, _) = self.judge(command, context).await?;
+        let (mut verdict, _) = self.judge(command, false, context).await?;
         verdict.edits.clear();
         context.settle(verdict)
     }
@@ -73,9 +75,14 @@ impl Control {
             return propose(command).await;
         }
         let (earlier, mut turn) = (context.outcome(|outcome| outcome.clone()), None);
-        while !context.left().is_zero() {
-            let (verdict, premise) = self.judge(&command, context).await?;
-            // A proposal that was repeated may have been overtaken by itself, and then its first verdict is the true one.
+        // A proposal that was repeated may have been overtaken by itself. Then it has taken effect, and its first verdict is true.
+        let mut may_be_made = false;
+        let failure = loop {
+            let (verdict, premise) = match self.judge(&command, turn.is_some(), context).await {
+                Ok(judged) => judged,
+                Err(failure) => break failure,
+            };
+
             if turn.is_none() || !verdict.edits.is_empty() {
                 context.outcome(|outcome| outcome.clone_from(&earlier));
                 context.settle(verdict)?;
@@ -91,7 +98,7 @@ impl Control {
                     .map_err(Failure::outcome_unknown)?
                     .0
                 {
-                    Err(failure) if failure.reason == Reason::Stale => {}
+                    Err(failure) if failure.reason == Reason::Stale => may_be_made = true,
                     result => return result,
                 }
             }
@@ -100,7 +107,13 @@ impl Control {
                     .await
                     .ok();
             }
-        }
-        Err(stale("what this rests on has kept changing"))
+            if context.left().is_zero() {
+                break Failure::new(Reason::NotReady, "other changes have kept coming first");
+            }
+        };
+        Err(match may_be_made {
+            true => Failure::outcome_unknown(failure.message),
+            false => failure,
+        })
     }
 }

@@ -16,7 +16,8 @@ use imprint_node_base::{
 use imprint_node_state::{
     controller::configs::{
         ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, Definition, OPEN_LETTERS_KEY,
-        SHARE_DELAY, directors, directs, directs_dead_letters, record_delay_start,
+        SHARE_DELAY, SHARE_TOPICS, directors, directs, directs_dead_letters, items,
+        record_delay_start,
     },
     queues::SetOrder,
 };
@@ -220,7 +221,24 @@ impl Queues {
             let state = self.node.controller();
             let stored = state.sections.configs.groups.get(group);
             record_delay_start(edits, stored, self.clock.now_micros());
-            record_consent(edits, stored, context);
+            let mut named = edits
+                .get(SHARE_TOPICS.name)
+                .into_iter()
+                .flatten()
+                .flat_map(|all| items(all))
+                .peekable();
+            let may_read = |topic| {
+                self.authorize(context, Right::Read, Resource::Topic(topic))
+                    .is_ok()
+            };
+            let may_consent =
+                directs_dead_letters(edits) || named.peek().is_some() && named.all(may_read);
+            drop(named);
+            record_consent(
+                edits,
+                stored,
+                may_consent && context.has_consented_to(Code::OpensCopy),
+            );
             for config in [&DEAD_LETTER_TOPIC, &DEAD_LETTER_COPIES] {
                 let (Some(value), key) = (edits.get(config.name), config.director_key()) else {
                     continue;
@@ -241,12 +259,12 @@ impl Queues {
 fn record_consent(
     edits: &mut BTreeMap<String, Option<String>>,
     stored: Option<&BTreeMap<String, String>>,
-    context: &CallContext,
+    consents: bool,
 ) {
     let before = stored.and_then(|own| own.get(DEAD_LETTER_TOPIC.name));
     let edited = edits.get(DEAD_LETTER_TOPIC.name);
     let after = edited.map_or(before, Option::as_ref).cloned();
-    let consents = directs_dead_letters(edits) && context.has_consented_to(Code::OpensCopy);
+
     if consents || after.as_ref() != before {
         let topic = after.filter(|name| consents && directs(Some(name)));
         edits.entry(OPEN_LETTERS_KEY.to_owned()).or_insert(topic);

@@ -386,7 +386,9 @@ impl UserAdmin {
     /// For a revocation that finds nothing. It may be the repeat of one that a node has not confirmed.
     pub(super) async fn confirm_revoked(&self, context: &CallContext) {
         if self.node.access.is_required() {
-            context.outcome(|outcome| outcome.verdict.closes = true);
+            context.outcome(|outcome| {
+                (outcome.verdict.closes, outcome.has_found_nothing) = (true, true)
+            });
             self.note_unconfirmed(context).await;
         }
     }

@@ -49,6 +49,8 @@ pub struct PartitionCopy<'a> {
     /// Bounds the chunks in memory, over all partitions.
     pub uploads: &'a Arc<Semaphore>,
     pub topic: &'a str,
+    /// Then a chunk's trimmed part may have an erased message.
+    pub has_erasures: bool,
     pub index: u32,
     pub partition: Partition,
 }
@@ -107,6 +109,7 @@ impl PartitionCopy<'_> {
         for chunk in stored.iter().rev() {
             if chunk.to <= end
                 && chunk.to > self.partition.start_offset
+                && !(self.has_erasures && chunk.from < self.partition.start_offset)
                 && chunk.generation == self.generation(chunk.from..chunk.to)
                 && (link == Some(chunk.last) || self.is_in_log(chunk).await?)
             {

@@ -9,6 +9,7 @@ use imprint_node_base::failure::Subreason;
 use imprint_node_state::controller::erasures::{ErasureRecord, in_pages};
 use imprint_proto::envelope;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// As of the moment before a backup began. So it has no message of an erasure that is done here.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -36,6 +37,11 @@ impl Saved {
 
     pub fn is_empty(&self) -> bool {
         self.records_base64.is_empty() && self.forgotten_us == 0
+    }
+
+    /// The topics in which a key was erased.
+    pub fn topics(&self) -> Result<BTreeSet<String>, CliError> {
+        Ok(self.records()?.into_iter().map(|it| it.topic).collect())
     }
 
     fn records(&self) -> Result<Vec<ErasureRecord>, CliError> {
@@ -110,8 +116,7 @@ impl Known {
         for page in in_pages(wanted, |record| *record) {
             let request = v1::ImportErasuresRequest {
                 records: page.into_iter().map(envelope::encode_checked).collect(),
-                // One topic's restore says nothing about the others.
-                forgotten_us: names.map_or(self.forgotten_us, |_| 0),
+                forgotten_us: self.forgotten_us,
                 topic: names.map_or("", |(_, name)| name).to_owned(),
             };
             backups.import_erasures(request).await?;

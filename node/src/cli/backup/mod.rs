@@ -98,6 +98,7 @@ pub async fn run(context: &Context, args: BackupArgs) -> Result<(), CliError> {
         client: &context.client,
         store: &store,
         damaged: &checked.damaged,
+        erased: &erasures.topics()?,
         max_rate: args.max_rate,
         generations: Generations::pause(&context.client.backups()).await?,
         copied: 0,
@@ -162,6 +163,8 @@ struct Backup<'a> {
     client: &'a Client,
     store: &'a Store,
     damaged: &'a BTreeSet<Chunk>,
+    /// The topics in which a key was erased.
+    erased: &'a BTreeSet<String>,
     max_rate: u64,
     generations: Generations,
     /// Bytes, over all attempts.
@@ -194,7 +197,7 @@ impl Backup<'_> {
     async fn attempt(&mut self) -> Result<(Manifest, u64), CliError> {
         let (client, store, generations) = (self.client, self.store, &self.generations);
         let (backups, max_rate, copied) = (client.backups(), self.max_rate, &mut self.copied);
-        let (lacks, damaged) = (&mut self.lacks, self.damaged);
+        let (lacks, damaged, erased) = (&mut self.lacks, self.damaged, self.erased);
         let copy = async move {
             let (mut manifest, time_us) = checkpoint::take(client, lacks).await.map_err(too_old)?;
             store.claim(&manifest.cluster_id).await?;
@@ -203,7 +206,7 @@ impl Backup<'_> {
             let stored = &store.chunks().await? - damaged;
             let result = copy_all(
                 client,
-                (store, &stored),
+                (store, &stored, erased),
                 &mut manifest,
                 generations,
                 &meter,
@@ -224,7 +227,7 @@ impl Backup<'_> {
 /// Fills in the manifest's chunks.
 async fn copy_all(
     client: &Client,
-    (store, stored): (&Store, &BTreeSet<Chunk>),
+    (store, stored, erased): (&Store, &BTreeSet<Chunk>, &BTreeSet<String>),
     manifest: &mut Manifest,
     generations: &Generations,
     meter: &Meter,
@@ -240,6 +243,7 @@ async fn copy_all(
             generations,
             uploads,
             topic: &topic.name,
+            has_erasures: erased.contains(&topic.name),
             index,
             partition: Partition {
                 compacted_us: generations

@@ -256,6 +256,7 @@ pub async fn run(
                 topic: name.clone(),
                 topic_id,
                 done_erasures: erased.done.clone(),
+                original_name: original_name.clone(),
             };
             erasures::finish(&meter, async || {
                 backups.finish_topic_restore_with(finish.clone()).await

@@ -7,6 +7,7 @@ use crate::{
 };
 use bytes::Bytes;
 use imprint_proto::envelope;
+use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3;
 
 envelope! {
@@ -16,6 +17,8 @@ envelope! {
         topics: Vec<String>,
         has_users: bool,
         has_groups: bool,
+        /// Whether it changes the cluster's settings.
+        sets_settings: bool,
         /// Of those parts. Every replica computes it, so its input is a format.
         digest: u64,
     }
@@ -31,10 +34,28 @@ envelope! {
 }
 
 impl Premise {
-    /// The same parts, as `state` has them.
-    pub fn taken_from(self, state: &ControllerState) -> Self {
-        let digest = self.digest_in(state);
-        Self { digest, ..self }
+    /// For the change from `before` to `after`. One that was refused has none of these parts, so it must be refused again.
+    pub fn of(before: &ControllerState, after: &ControllerState) -> Self {
+        let changed = before.topics.values().filter(|old| {
+            !old.is_internal()
+                && after
+                    .topics
+                    .get(&old.name)
+                    .is_none_or(|new| !Arc::ptr_eq(old, new))
+        });
+        let topics = Vec::from_iter(changed.map(|topic| topic.name.clone()));
+        let (old, new) = (&before.sections, &after.sections);
+        let sets_groups =
+            !Arc::ptr_eq(&old.configs, &new.configs) && old.configs.groups != new.configs.groups;
+        let mut premise = Self {
+            has_users: sets_groups || !Arc::ptr_eq(&old.users, &new.users),
+            has_groups: sets_groups || !topics.is_empty(),
+            sets_settings: old.cluster_settings.set != new.cluster_settings.set,
+            topics,
+            digest: 0,
+        };
+        premise.digest = premise.digest_in(before);
+        premise
     }
 
     pub fn holds_in(&self, state: &ControllerState) -> bool {
@@ -81,9 +102,39 @@ impl Mutation for Judged {
     const FEATURE: &'static str = JUDGED_COMMANDS;
 
     fn apply(self, state: &mut ControllerState) -> Result<Bytes, Failure> {
-        match self.premise.holds_in(state) {
-            true => Ok(state.apply_encoded(self.command)),
-            false => Err(Failure::new(Reason::Stale, "another change came first")),
+        let mut after = state.clone();
+        let reply = after.apply_encoded(self.command);
+        if Premise::of(state, &after) != self.premise {
+            return Err(Failure::new(Reason::Stale, "another change came first"));
         }
+        *state = after;
+        Ok(reply)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::{
+        Command,
+        tests::{create, with_topic},
+    };
+
+    #[test]
+    fn a_command_that_failed_when_it_was_judged_takes_no_effect() {
+        let mut state = with_topic(1, 2);
+        let command = Command::DeleteTopic {
+            name: "later".into(),
+        }
+        .encode();
+        let judged = |state: &ControllerState| Judged {
+            premise: Premise::of(state, &state.after(&command)),
+            command: command.clone(),
+        };
+        let early = judged(&state);
+        state.apply(create("later", 1, 1, 1));
+        assert!(early.apply(&mut state).is_err() && state.topics.contains_key("later"));
+        judged(&state).apply(&mut state).expect("applied");
+        assert!(!state.topics.contains_key("later"));
     }
 }

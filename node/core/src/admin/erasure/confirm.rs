@@ -1,6 +1,6 @@
 //! One round of the controller's leader over the running erasures.
 
-use super::proof::TIMEOUT;
+use super::{check_erasable, proof::TIMEOUT};
 use crate::{
     admin::Admin,
     difference::dead_letter_topic,
@@ -11,7 +11,9 @@ use crate::{
         query::ask_each,
     },
 };
-use imprint_node_base::{config::keys, failure::Failure, request::CallContext, support::btree};
+use imprint_node_base::{
+    config::keys, failure::Failure, request::CallContext, support::btree, version::LASTING_ERASURE,
+};
 use imprint_node_state::{
     controller::{
         ControllerState, TopicRecord,
@@ -65,6 +67,11 @@ impl Admin {
         state: &ControllerState,
         topic: &Arc<TopicRecord>,
     ) -> Result<(), Pending> {
+        if !state.versions.is_on(LASTING_ERASURE) {
+            let why =
+                "release 0.1.9 has begun it; raise the logical version, and erase the key again";
+            return Err(Pending::HeldUp(why.to_owned()));
+        }
         let running = Vec::from_iter(state.erasures_in(topic.topic_id));
         let nodes = Vec::from_iter(state.nodes.keys().copied());
         if let Some(node) = nodes.iter().find(|node| !self.node.reaches(**node)) {
@@ -228,22 +235,17 @@ impl Admin {
         (parent, of): (u64, &ErasureRecord),
         target: &Arc<TopicRecord>,
     ) -> Result<(), Failure> {
+        check_erasable(&self.node.controller(), target)?;
         let context = CallContext::node(TIMEOUT);
         let (ends, until_us) = self.ends_of(target, &context).await?;
-        let origin = Some((of.topic.clone(), of.ends.clone()));
+        let all = of.of_letters(&target.name);
         let erasure = ErasureRecord {
-            topic: target.name.clone(),
             topic_id: target.topic_id,
             token: self.entropy.next_u64(),
             begun_us: self.clock.now_micros(),
-            recoveries: of.recoveries,
             ends,
-            key: of.key.clone().map(|key| ErasedKey {
-                until_us,
-                origin,
-                ..key
-            }),
-            ..ErasureRecord::default()
+            key: all.key.map(|key| ErasedKey { until_us, ..key }),
+            ..all
         };
         self.control
             .mutate(StartErasure { erasure, parent }, &context)

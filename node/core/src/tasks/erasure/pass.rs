@@ -13,6 +13,7 @@ use crate::{
     tasks::patrol::{Duty, DutyError, VISIT_EVERY, Visit, Visits},
 };
 use async_trait::async_trait;
+use imprint_node_base::version::LASTING_ERASURE;
 use imprint_node_state::{
     backend::{History, ReadError},
     compaction::{PassError, Rewrite, Slice},
@@ -65,7 +66,7 @@ impl Duty for Erase {
     }
 
     fn has_work(state: &ControllerState, topic: &TopicRecord) -> bool {
-        state.erasures_in(topic.topic_id).next().is_some()
+        state.versions.is_on(LASTING_ERASURE) && state.erasures_in(topic.topic_id).next().is_some()
     }
 
     fn observe(core: &Core, visits: &Visits<'_>) {

@@ -6,6 +6,7 @@ use imprint_proto::{
     compaction::{Record, for_each_record},
     envelope,
 };
+use serde_json::Value;
 use sha2::{Digest, Sha256};
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -32,11 +33,21 @@ envelope! {
     }
 }
 
+/// Parsing may round such a number, so that two keys become one.
+fn has_float(value: &Value) -> bool {
+    match value {
+        Value::Array(all) => all.iter().any(has_float),
+        Value::Object(all) => all.values().any(has_float),
+        other => other.is_f64(),
+    }
+}
+
 /// A format. Serializers of JSON Schema differ in spaces and in the order of fields, so those do not count.
 fn digest(salt: u64, key: &[u8]) -> KeyDigest {
     let mut hasher = Sha256::new_with_prefix(salt.to_le_bytes());
     if let Some((prefix @ [0, ..], json @ [b'{', ..])) = key.split_at_checked(SCHEMA_PREFIX_LEN)
-        && let Ok(mut value) = serde_json::from_slice::<serde_json::Value>(json)
+        && let Ok(mut value) = serde_json::from_slice::<Value>(json)
+        && !has_float(&value)
     {
         value.sort_all_objects();
         hasher.update(prefix);

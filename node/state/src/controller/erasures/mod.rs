@@ -55,7 +55,7 @@ envelope! {
         begun_us: u64,
         /// The cluster's forced recoveries before it began. A later one may have lost a tombstone.
         recoveries: u32,
-        /// By partition, the offset below which the key's messages go.
+        /// By partition, the offset below which the key's messages go. Empty for dead letters whose erasure had not begun: all go.
         ends: Vec<u64>,
         tombstones: u32,
         /// Only logical version 9 has used these two.
@@ -79,6 +79,9 @@ envelope! {
         /// By dead-letter topic, the id of the erasure that it has begun there.
         #[since(1)]
         letters: BTreeMap<String, u64> = BTreeMap::new(),
+        /// If set, it is a copy of that topic's record, for its restore under another name.
+        #[since(1)]
+        original: String = String::new(),
     }
 }
 
@@ -98,6 +101,23 @@ impl ErasureRecord {
 
     pub fn ended_us(&self) -> u64 {
         self.done_us.unwrap_or(self.begun_us)
+    }
+
+    /// The record that erases its dead letters in `topic`, up to any offset and time.
+    pub fn of_letters(&self, topic: &str) -> Self {
+        let origin = Some((self.topic.clone(), self.ends.clone()));
+        Self {
+            topic: topic.to_owned(),
+            token: self.token ^ xxh3_64(topic.as_bytes()),
+            begun_us: self.begun_us,
+            recoveries: self.recoveries,
+            key: self.key.clone().map(|key| ErasedKey {
+                until_us: u64::MAX,
+                origin,
+                ..key
+            }),
+            ..Self::default()
+        }
     }
 
     /// About its encoded size.
@@ -161,10 +181,11 @@ impl ControllerState {
     pub fn marks_of(&self, topic_id: u64, partition: u32) -> (Marks, u64) {
         let (mut marks, mut through) = (Marks::default(), 0);
         let mut add = |erasure: &ErasureRecord| {
+            let all = erasure.ends.is_empty().then_some(&u64::MAX);
             if let Some((key, end)) = erasure
                 .key
                 .as_ref()
-                .zip(erasure.ends.get(partition as usize))
+                .zip(erasure.ends.get(partition as usize).or(all))
             {
                 marks.add(key, *end);
             }
@@ -187,13 +208,14 @@ impl ControllerState {
         repeats: BTreeSet<u64>,
         now_us: u64,
     ) -> ErasureRecord {
+        let recoveries = self.sections.recoveries.count;
         ErasureRecord {
             topic: topic.name.clone(),
             topic_id: topic.topic_id,
             // The same for a second try.
-            token: xxh3_64(format!("{} {repeats:?}", topic.topic_id).as_bytes()),
+            token: xxh3_64(format!("{} {recoveries} {repeats:?}", topic.topic_id).as_bytes()),
             begun_us: now_us,
-            recoveries: self.sections.recoveries.count,
+            recoveries,
             repeats,
             ..ErasureRecord::default()
         }

@@ -105,7 +105,7 @@ async fn one_command_erases_a_table_a_log_kept_jobs_and_dead_letters() {
     for (queue, rest) in [("keeps", ""), ("buries", "--dead-letter dead")] {
         ok(
             &cluster,
-            &format!("group configure {queue} --max-deliveries 1 --from start {rest}"),
+            &format!("group configure {queue} --max-deliveries 2 --from start {rest}"),
         );
         cluster.imprint(&["consume", "jobs", "--queue", queue, "-e", "--exec", "false"]);
     }
@@ -202,7 +202,7 @@ async fn no_restore_of_an_older_backup_brings_the_messages_back() {
     fill(&cluster, "t", 1);
     ok(&cluster, &format!("backup {store}"));
     let listed = json(&cluster, &format!("restore {store} --list")).unwrap();
-    let first = listed[0]["id"].as_str().unwrap();
+    let first = listed[0]["backup"].as_str().unwrap();
     erase(&cluster, "t");
     ok(&cluster, "topic delete t -y");
     for (name, flags) in [("t", ""), ("copy", "--as copy")] {

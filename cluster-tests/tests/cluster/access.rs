@@ -173,7 +173,7 @@ async fn each_credential_works_until_revoked_and_no_secret_is_logged_or_stored()
         "--ignore reuses-name",
     );
     admin(&cluster, "apply users.yaml --ignore reuses-name");
-    run(&cluster, by_certificate, "user whoami", 0, "app");
+    run(&cluster, by_certificate, "user whoami -o json", 0, "app");
 
     cluster.kill_all();
     let logs = [1, 2, 3].map(|id| cluster.log_of(id)).concat();

@@ -53,9 +53,9 @@ fn assert_no_file_has_it(cluster: &mut Cluster) {
 async fn a_key_is_found_in_each_version_of_its_schema_and_text_that_matches_none_fails() {
     let cluster = one_node(&[]).await;
     ok(&cluster, "topic create t bare --set cleanup_policy=compact");
-    for doc in ["first", "second"] {
+    for added in ["", r#",{"name":"r","type":"string","default":"eu"}"#] {
         let schema = format!(
-            r#"{{"type":"record","name":"K","doc":"{doc}","fields":[{{"name":"id","type":"string"}}]}}"#
+            r#"{{"type":"record","name":"K","fields":[{{"name":"id","type":"string"}}{added}]}}"#
         );
         ok(
             &cluster,
@@ -76,7 +76,12 @@ async fn a_key_is_found_in_each_version_of_its_schema_and_text_that_matches_none
         }
     }
     let erase = |rest: &str| format!("topic erase {rest} --wait -y");
-    says(&cluster, &erase(r#"t --key {"id":"a"}"#), 0, "done");
+    says(
+        &cluster,
+        &erase(r#"t --key {"id":"a","r":"eu"}"#),
+        0,
+        "done",
+    );
     assert_eq!(ok(&cluster, "consume t -e -f %v").replace("stays", ""), "");
     says(&cluster, &erase("t --key a"), 2, "cannot encode the key");
     says(

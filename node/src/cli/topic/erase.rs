@@ -15,11 +15,13 @@ use clap::{ArgGroup, Args};
 use imprint_client::Code;
 use imprint_client::v1::{self, ErasureState, Figure, change::Kind};
 use imprint_node_base::support::{btree, figure, suggest::suggest};
-use imprint_node_state::schema_codecs::{Part, request_for_latest};
-use serde_json::{Value, json};
+use imprint_node_state::schema_codecs::{Codec, Part, request_for_latest};
+use serde_json::{Map, Value, json};
 use std::time::Duration;
 
 const POLL_EVERY: Duration = Duration::from_millis(250);
+/// The sets of default fields double with each field.
+const MAX_SHORTENED: usize = 1 << 10;
 
 /// `imprint topic erase`.
 #[derive(Debug, Args)]
@@ -60,6 +62,35 @@ pub struct ErasuresArgs {
     wait: bool,
 }
 
+/// The key without each set of the fields that have their default, which an older schema may lack.
+fn without_defaults(key: &str, is_same_key: impl Fn(&str) -> bool) -> Vec<String> {
+    let Ok(whole) = serde_json::from_str::<Map<String, Value>>(key) else {
+        return Vec::new();
+    };
+    let without = |fields: &Map<String, Value>, name: &str| {
+        let mut fewer = fields.clone();
+        fewer.remove(name);
+        fewer
+    };
+    let text = |fields| Value::Object(fields).to_string();
+    let defaults = whole
+        .keys()
+        .filter(|name| is_same_key(&text(without(&whole, name))));
+    let mut all = vec![whole.clone()];
+    for name in defaults {
+        // Beyond the limit, only the shortest one gets shorter.
+        let from = if all.len() < MAX_SHORTENED {
+            0
+        } else {
+            all.len() - 1
+        };
+        all.extend(Vec::from_iter(
+            all[from..].iter().map(|fields| without(fields, name)),
+        ));
+    }
+    all.into_iter().skip(1).map(text).collect()
+}
+
 /// The key in each version of the topic's key subject, with the schema's id before it and without, as when a header has that.
 async fn encoded(
     context: &Context,
@@ -92,15 +123,28 @@ async fn encoded(
             .as_ref()
             .map(|_| "it has no schema".to_owned()),
     );
+    let mut codecs = Vec::new();
     for version in subjects.iter().flat_map(|one| &one.versions) {
         let request = v1::GetSchemaRequest {
             version: version.version,
             deleted: true,
             ..request_for_latest(&subject)
         };
-        let codec = Box::pin(registry.codec(request)).await?;
-        for json in [Value::from(key).to_string(), key.to_owned()] {
-            match codec.encode(Part::Key, args.key_message.as_deref(), json.as_bytes()) {
+        codecs.push(Box::pin(registry.codec(request)).await?);
+    }
+    let encode = |codec: &Codec, json: &str| {
+        codec.encode(Part::Key, args.key_message.as_deref(), json.as_bytes())
+    };
+    let mut texts = vec![Value::from(key).to_string(), key.to_owned()];
+    texts.extend(without_defaults(key, |json| {
+        codecs.iter().any(|codec| {
+            encode(codec, json)
+                .is_ok_and(|bytes| encode(codec, key).is_ok_and(|whole| whole == bytes))
+        })
+    }));
+    for codec in &codecs {
+        for json in &texts {
+            match encode(codec, json) {
                 Ok(framed) => {
                     forms.extend(
                         codec
@@ -114,6 +158,8 @@ async fn encoded(
             }
         }
     }
+    forms.sort();
+    forms.dedup();
     match refusal.filter(|_| forms.is_empty()) {
         Some(why) => Err(CliError::Usage(format!(
             "subject {subject:?} cannot encode the key: {why}; --key-base64 takes its bytes"

@@ -164,6 +164,13 @@ async fn each_credential_works_until_revoked_and_no_secret_is_logged_or_stored()
         let deny = "acl deny * read --topic secrets";
         run(&cluster, ADMIN, deny, 4, "node 3 has not confirmed");
     }
+    run(
+        &cluster,
+        ADMIN,
+        "acl unbind --name gone",
+        4,
+        "node 3 has not confirmed",
+    );
     std::fs::write(cluster.dir().join("users.yaml"), "users: [{name: app}]").unwrap();
     run(
         &cluster,

@@ -27,16 +27,10 @@ pub(crate) struct Difference<'a> {
 
 impl<'a> Difference<'a> {
     pub fn new(before: &'a ControllerState, after: &'a ControllerState) -> Self {
-        let topics = before.topics.values().filter_map(|old| {
-            let new = after.topics.get(&old.name);
-            let is_same = new.is_some_and(|new| Arc::ptr_eq(old, new));
-            (!is_same && !old.is_internal())
-                .then(|| (old, new.filter(|new| new.topic_id == old.topic_id)))
-        });
         Self {
             before,
             after,
-            topics: topics.collect(),
+            topics: before.topics_changed_in(after).collect(),
         }
     }
 

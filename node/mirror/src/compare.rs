@@ -3,8 +3,7 @@
 //! Compaction runs on both sides, at different times. So a record that only one side has is no difference if the other side compacts,
 //! and the record is a tombstone or precedes another of its key on its own side. Until that is found, its key is *pending*.
 //!
-//! A mirror keeps the records that its source has given up since, or aborted for lack of their marker. It also has erased ones until it
-//! follows their erasure.
+//! A mirror keeps the records that its source has given up since, or aborted for lack of their marker. Each side erases at its own time.
 
 use crate::{
     config::SourceKind,
@@ -12,7 +11,7 @@ use crate::{
 };
 use imprint_proto::{
     batch::{PackedError, StampedBatch},
-    compaction::{for_each_digest, for_each_record},
+    compaction::{Record, for_each_digest, for_each_record},
     kafka::{FetchedBatch, FetchedLimits, fetched_batches, render, verbatim},
     limits::CEILING_MAX_BATCH_BYTES,
 };
@@ -32,6 +31,8 @@ struct RecordDigest {
     digest: u64,
     key: Option<u64>,
     is_tombstone: bool,
+    /// An erasure at the source covers it.
+    is_erased: bool,
 }
 
 /// The records of one side up to `next`, as digests.
@@ -46,8 +47,7 @@ pub struct Page {
     revoked: Vec<Range<u64>>,
     /// By offset, the digests of an Imprint source's aborted records.
     aborted: BTreeMap<u64, u64>,
-    /// It is of Imprint, where a log that is not compacted lacks a record with a key only after an erasure.
-    may_erase: bool,
+
     pub next: u64,
 }
 
@@ -75,13 +75,14 @@ impl Page {
         from: u64,
         kind: SourceKind,
         max_inflated_bytes: u64,
+        is_erased: impl Fn(&StampedBatch, &Record<'_>) -> bool,
     ) -> Result<Self, Fault> {
         let limits = FetchedLimits::new(
             CEILING_MAX_BATCH_BYTES,
             max_inflated_bytes.max(CEILING_MAX_BATCH_BYTES),
         );
         let (mut page, mut inflated_bytes) = (Self::until(from), 0);
-        page.may_erase = kind == SourceKind::Imprint;
+
         for entry in fetched.entries(from, limits) {
             let entry = match entry {
                 Err(_) if page.next > from => break,
@@ -104,7 +105,7 @@ impl Page {
                 }
                 Content::Kafka(batch) => inflated_bytes += page.add_kafka(&batch, limits)?,
                 Content::Stored(batch) if kind == SourceKind::Imprint => {
-                    page.add_stored(&batch).map_err(unreadable)?;
+                    page.add_stored(&batch, &is_erased).map_err(unreadable)?;
                     inflated_bytes += inflated_len(&batch);
                 }
                 Content::Stored(batch) => {
@@ -132,6 +133,7 @@ impl Page {
             self.items.push_back(RecordDigest {
                 offset: record.offset,
                 digest: record.digest,
+                is_erased: false,
                 key: record.key.map(hash),
                 is_tombstone: record.is_tombstone,
             });
@@ -139,13 +141,18 @@ impl Page {
         read.map_err(|error| Fault::of_kafka(batch.offsets().start, error))
     }
 
-    fn add_stored(&mut self, batch: &StampedBatch) -> Result<(), PackedError> {
+    fn add_stored(
+        &mut self,
+        batch: &StampedBatch,
+        is_erased: impl Fn(&StampedBatch, &Record<'_>) -> bool,
+    ) -> Result<(), PackedError> {
         let mut digests = VecDeque::new();
         for_each_digest(batch, |_, digest| digests.push_back(digest))?;
         for_each_record(batch, |record| {
             self.items.push_back(RecordDigest {
                 offset: record.offset,
                 digest: digests.pop_front().unwrap_or_default(),
+                is_erased: is_erased(batch, &record),
                 key: record.key.map(hash),
                 is_tombstone: record.is_tombstone,
             });
@@ -157,7 +164,16 @@ impl Page {
     }
 
     fn has_erased(&self, record: RecordDigest) -> bool {
-        self.may_erase && record.key.is_some() && !self.hides(record.offset)
+        record.is_erased && !self.hides(record.offset)
+    }
+
+    /// Whether both have records at the same offsets, as far as both go.
+    pub fn has_offsets_of(&self, other: &Self) -> bool {
+        let [own, others] = [self, other].map(|page| {
+            let offsets = page.items.iter().map(|item| item.offset);
+            offsets.take_while(|offset| *offset < self.next.min(other.next))
+        });
+        own.eq(others)
     }
 
     /// Whether a give-up has taken this record from the readers of this side.
@@ -245,7 +261,7 @@ impl Comparison {
         self.equal
     }
 
-    /// Whether one side has a record that the other has given up.
+    /// Whether one side has a record that the other has given up or erased.
     pub fn has_kept(&self) -> bool {
         self.has_kept
     }
@@ -321,9 +337,8 @@ impl Comparison {
             match (take(source), take(mirror)) {
                 _ if offset < self.next => {}
                 (None, Some(kept)) if source.has_lost(kept) => self.note_kept(kept),
-                (None, Some(kept)) if !self.rules.source_compacts && source.has_erased(kept) => {
-                    self.note_kept(kept)
-                }
+                (None, Some(kept)) if source.has_erased(kept) => self.note_kept(kept),
+                (Some(kept), None) if mirror.has_erased(kept) => self.note_kept(kept),
                 (Some(kept), None) if self.rules.excuses_mirror && mirror.has_lost(kept) => {
                     self.note_kept(kept)
                 }
@@ -412,7 +427,7 @@ mod tests {
         excuses_mirror: false,
     };
 
-    /// One character per offset: a letter is a key, a capital its tombstone, `.` a gap, `_` a stand-in, `!` one that aborts the
+    /// One character per offset: a letter is a key, a capital its tombstone, `z` an erased key, `.` a gap, `_` a stand-in, `!` one that aborts the
     /// offset before it, and `#` a marker.
     fn page(log: &str, from: u64) -> Page {
         let mut page = Page::until(log.len() as u64);
@@ -427,6 +442,7 @@ mod tests {
                     digest: byte.into(),
                     key: Some(byte.to_ascii_lowercase().into()),
                     is_tombstone: byte.is_ascii_uppercase(),
+                    is_erased: byte == b'z',
                 }),
             }
         }
@@ -459,6 +475,9 @@ mod tests {
             (".a", "aa", Err(0)),
             ("a_c", "abc", Ok(2)),
             ("abc", "a_c", Err(1)),
+            ("a.c", "azc", Ok(2)),
+            ("azc", "a.c", Ok(2)),
+            ("a#c", "azc", Err(1)),
         ] {
             assert_eq!(
                 compare(source, mirror, Rules::default()),

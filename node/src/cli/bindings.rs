@@ -179,6 +179,8 @@ pub(super) async fn remove(context: &Context, filter: &Filter) -> Result<(), Cli
     let (access, mut removed) = (context.client.access(), Vec::new());
     let mut found = filter.find(context).await?;
     if found.is_empty() {
+        // Fails if a node may not know of an earlier removal.
+        access.delete_bindings(Vec::new()).await?;
         let message = "no binding matches; `imprint acl bindings` lists them";
         return Err(CliError::refused(Subreason::AclNotFound.name(), message));
     }

@@ -100,6 +100,85 @@ async fn a_key_is_found_in_each_version_of_its_schema_and_text_that_matches_none
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_key_is_found_under_an_older_schema_that_lacks_a_nested_default() {
+    let cluster = one_node(&[]).await;
+    ok(&cluster, "topic create t");
+    for added in ["", r#",{"name":"r","type":"string","default":"eu"}"#] {
+        let inner = format!(
+            r#"{{"type":"record","name":"I","fields":[{{"name":"id","type":"string"}}{added}]}}"#
+        );
+        let schema =
+            format!(r#"{{"type":"record","name":"K","fields":[{{"name":"of","type":{inner}}}]}}"#);
+        ok(
+            &cluster,
+            &format!(
+                "schema register t-key {} --type avro",
+                file(&cluster, &schema)
+            ),
+        );
+        let input = file(
+            &cluster,
+            &format!(
+                "{}={SECRET}\n{}=stays\n",
+                r#"{"of":{"id":"a"}}"#, r#"{"of":{"id":"b"}}"#
+            ),
+        );
+        ok(
+            &cluster,
+            &format!("produce t -K = --key-subject t-key --file {input}"),
+        );
+    }
+    ok(
+        &cluster,
+        r#"topic erase t --key {"of":{"id":"a","r":"eu"}} --wait -y"#,
+    );
+    assert_eq!(ok(&cluster, "consume t -e"), "stays\nstays\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_restore_brings_back_dead_letters_that_were_gone_at_the_erasure_or_a_kept_job() {
+    let _pair = Cluster::lock_pair();
+    let cluster = one_node(&[]).await;
+    let store = cluster.dir().join("store").display().to_string();
+    ok(&cluster, "topic create jobs dead");
+    fill(&cluster, "jobs", 2);
+    for (queue, rest) in [("keeps", ""), ("buries", "--dead-letter dead")] {
+        ok(
+            &cluster,
+            &format!("group configure {queue} --max-deliveries 2 --from start {rest}"),
+        );
+        cluster.imprint(&["consume", "jobs", "--queue", queue, "-e", "--exec", "false"]);
+    }
+    let letters = |cluster: &Cluster, topic: &str| {
+        let all = ok(cluster, &format!("consume {topic} -e"));
+        [SECRET, "stays"].map(|text| all.matches(text).count())
+    };
+    eventually!(
+        "the dead letters are written",
+        letters(&cluster, "dead") == [2, 2]
+    )
+    .await;
+    ok(&cluster, &format!("backup {store}"));
+    let listed = json(&cluster, &format!("restore {store} --list")).unwrap();
+    let restore = format!(
+        "restore {store} --backup {}",
+        listed[0]["backup"].as_str().unwrap()
+    );
+    ok(&cluster, "topic delete dead -y --ignore loses-dead-letters");
+    erase(&cluster, "jobs");
+    ok(&cluster, &format!("backup {store}"));
+    for (name, flags) in [("copy", "--as copy"), ("dead", "")] {
+        ok(&cluster, &format!("{restore} --topic dead {flags}"));
+        assert_eq!(letters(&cluster, name), [0, 2]);
+    }
+
+    let new = one_node(&[]).await;
+    ok(&new, &format!("{restore} --allow-open"));
+    assert_eq!(letters(&new, "dead"), [0, 2]);
+    says(&new, "group retry keeps", 0, "2 waiting");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_command_erases_a_table_a_log_kept_jobs_and_dead_letters() {
     let mut cluster = one_node(&[]).await;
     ok(&cluster, "topic create table --set cleanup_policy=compact");
@@ -274,6 +353,32 @@ async fn a_mirror_follows_an_erasure_also_of_what_its_source_had_trimmed() {
     }
     assert_erased(&standby, "log", 5);
     says(&standby, "mirror verify", 0, "");
+    assert_no_file_has_it(&mut standby);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_promotion_carries_an_erasure_that_its_link_has_not_seen_yet() {
+    let _pair = Cluster::lock_pair();
+    let (main, mut standby) = (
+        one_node(&[]).await,
+        one_node(&[("IMPRINT_MIRROR_INTERVAL", "5m")]).await,
+    );
+    ok(&main, "topic create t");
+    fill(&main, "t", 5);
+    ok(
+        &standby,
+        &format!(
+            "mirror create main --imprint {} --topics t",
+            main.servers()[0]
+        ),
+    );
+    wait_state(&standby, &["t"], "mirroring").await;
+    erase(&main, "t");
+    says(&standby, "consume t -e", 0, SECRET);
+    ok(&standby, "mirror promote t");
+    ok(&standby, "mirror delete main --yes");
+    ok(&standby, "topic erasures t --id 1 --wait");
+    assert_erased(&standby, "t", 5);
     assert_no_file_has_it(&mut standby);
 }
 

@@ -48,18 +48,22 @@ impl Backups<'_> {
                 .last()
                 .filter(|_| pages.peek().is_some())
                 .map_or(0, |(id, _)| *id);
-            for (_, record) in page {
-                let letters = Vec::from_iter(
-                    record
-                        .letter_topics
-                        .keys()
-                        .map(|name| record.of_letters(name)),
-                );
-                let all = [record].into_iter().chain(letters);
-                let allowed = all.filter(|it| filter.allows(Right::Read, Part::Topic(&it.topic)));
+            let may_read = |name: &str| filter.allows(Right::Read, Part::Topic(name));
+            for (_, mut record) in page {
+                record.letter_topics.retain(|name, _| may_read(name));
+                record.letters.retain(|name, _| may_read(name));
+                let allowed = match may_read(&record.topic) {
+                    true => vec![record],
+                    false => Vec::from_iter(
+                        record
+                            .letter_topics
+                            .keys()
+                            .map(|name| record.of_letters(name)),
+                    ),
+                };
                 response
                     .records
-                    .extend(allowed.map(|it| envelope::encode_checked(&it)));
+                    .extend(allowed.iter().map(envelope::encode_checked));
             }
         }
         filter.finish(response)
@@ -90,8 +94,8 @@ impl Backups<'_> {
     ) -> Result<(), Failure> {
         for record in &mut records {
             (record.topic_id, record.quarantined, record.letters) = Default::default();
-            record.letter_topics.clear();
             if !name.is_empty() && name != record.topic {
+                record.letter_topics.clear();
                 record.original = std::mem::replace(&mut record.topic, name.to_owned());
             }
         }
@@ -122,10 +126,10 @@ impl Backups<'_> {
             .sections
             .erasures
             .all_after(0)
-            .map(|(_, record)| record);
-        let records = Vec::from_iter(all.filter(|it| {
-            it.topic == original && original != name && it.key.is_some() && it.original.is_empty()
-        }));
+            .filter_map(|(_, record)| record.in_topic(original));
+        let records = Vec::from_iter(
+            all.filter(|it| original != name && it.key.is_some() && it.original.is_empty()),
+        );
         self.import(records, name, 0, context).await
     }
 
@@ -170,10 +174,27 @@ impl Backups<'_> {
         done: &[u64],
         context: &CallContext,
     ) -> Result<(), Failure> {
-        let (state, done) = (
-            self.router.current_state(context).await?,
-            btree::set(done.iter().copied()),
-        );
+        let done = btree::set(done.iter().copied());
+        let (state, mut letters) = (self.router.current_state(context).await?, Vec::new());
+        for (_, record) in state
+            .sections
+            .erasures
+            .all_after(0)
+            .filter(|(_, it)| !done.contains(&it.token))
+        {
+            let topics = record
+                .letter_topics
+                .keys()
+                .filter_map(|name| state.topics.get(name));
+            letters.extend(
+                topics
+                    .filter(|topic| is_restored(&state, topic))
+                    .map(|topic| record.of_letters(&topic.name))
+                    .filter(&is_due),
+            );
+        }
+        self.import(letters, "", 0, context).await?;
+        let state = self.router.current_state(context).await?;
         let (mut due, mut covered) = (
             BTreeMap::<u64, (&TopicRecord, BTreeSet<u64>)>::new(),
             BTreeSet::new(),
@@ -225,5 +246,37 @@ impl Backups<'_> {
                 imprint_node_base::support::suggest::suggest("topic erasures").arg(&erasure.topic)
             ))),
         }
+    }
+
+    /// Lets the restored queues drop the jobs that a repeated erasure has removed. They can read a topic only once it is open.
+    pub(super) async fn pass_erased_jobs(
+        &self,
+        is_wanted: impl Fn(&TopicRecord) -> bool,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let state = self.router.current_state(context).await?;
+        let repetitions = state
+            .sections
+            .erasures
+            .all_after(0)
+            .filter(|(_, it)| !it.repeats.is_empty());
+        let ids = btree::set(repetitions.map(|(_, it)| it.topic_id));
+        let erased = state
+            .topics
+            .values()
+            .filter(|it| ids.contains(&it.topic_id) && is_wanted(it));
+        for topic in Vec::from_iter(erased) {
+            let passed = self
+                .queues
+                .pass_erased(topic, &CallContext::node(context.left() / 2))
+                .await;
+            passed.map_err(|failure| {
+                Subreason::ErasureRunning.failure(format!(
+                    "the queues of topic {} have erased jobs: {}",
+                    topic.name, failure.message
+                ))
+            })?;
+        }
+        Ok(())
     }
 }

@@ -372,6 +372,7 @@ impl Backups<'_> {
         self.control
             .mutate(FinishRestore { backup_id }, context)
             .await?;
+        Box::pin(self.pass_erased_jobs(|_| true, context)).await?;
         Ok(v1::FinishRestoreResponse {})
     }
 }

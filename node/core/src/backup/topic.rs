@@ -112,6 +112,7 @@ impl Backups<'_> {
         self.control
             .mutate(FinishTopicRestore { name, topic_id }, context)
             .await?;
+        Box::pin(self.pass_erased_jobs(|topic| topic.topic_id == topic_id, context)).await?;
         Ok(v1::FinishTopicRestoreResponse {})
     }
 

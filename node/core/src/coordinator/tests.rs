@@ -152,6 +152,7 @@ async fn only_a_confirmed_coordinator_calls_a_member_unknown() {
         let native = beat(&core, "b", &joined).await.map(drop);
         [classic, native].map(|result| result.expect_err("no member").reason)
     };
+    assert_eq!(refusals().await, [Reason::UnknownMember; 2]);
     // Its last confirmation is recent, but `b` may have joined at a successor since.
     log.state.lock().lagging.insert(node);
     assert_eq!(refusals().await, [Reason::NotConfirmed; 2]);

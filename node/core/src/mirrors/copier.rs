@@ -624,7 +624,8 @@ impl Copier<'_> {
         let mut walk = Walk::new(
             self.mirrors,
             self.found,
-            (reader.as_mut(), client.kind()),
+            (reader.as_mut(), client),
+            mirror,
             comparison,
         );
         while walk.comparison.next() < end && !Bug::MirrorSkipsComparison.is_planted() {

@@ -11,7 +11,7 @@ mod access;
 mod admin;
 mod checkpoint;
 mod copier;
-
+mod erasures;
 mod follow_groups;
 mod groups;
 mod link_task;

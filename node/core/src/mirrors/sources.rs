@@ -48,6 +48,7 @@ pub(super) struct SourceClient {
     config: SourceConfig,
     pub source: Arc<dyn Source>,
     fetched: Mutex<Bucket>,
+    pub erasures: super::erasures::Cache,
 }
 
 impl SourceClient {
@@ -186,6 +187,7 @@ impl Mirrors {
         Ok(Arc::new(SourceClient {
             config,
             source,
+            erasures: Default::default(),
             fetched: Mutex::default(),
         }))
     }

@@ -279,6 +279,10 @@ impl Mirrors {
             }
         }
         Box::pin(self.follow_before_promotion(link)).await?;
+        let source = &state.sections.mirrors.link(link)?.spec.source;
+        if let Some(erasures) = self.client_of(link, source).await?.erasures().await? {
+            Box::pin(self.record_erasures(link, &erasures)).await?;
+        }
         let (attempt, sealed) = self.seal(mirrors, context).await?;
         if let Some((topic, index)) =
             first_difference(ends, &sealed).filter(|_| !Bug::MirrorPromotedEarly.is_planted())
@@ -472,6 +476,8 @@ impl Mirrors {
         context: &CallContext,
     ) -> Result<(), Failure> {
         let topics = Vec::from_iter(ends.keys().cloned());
+        // They get no more records, and their link may end before its next round.
+        Box::pin(self.repeat_erasures(|name, _| ends.contains_key(name))).await?;
         let promote = PromoteMirrors {
             mirrors: ends.into_values().collect(),
             attempt,

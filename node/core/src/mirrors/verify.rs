@@ -556,7 +556,8 @@ impl Verifier<'_> {
         let mut walk = Walk::new(
             self.mirrors,
             &part.found,
-            (reader.as_mut(), client.kind()),
+            (reader.as_mut(), &client),
+            mirror,
             comparison,
         );
         match self.walk(&mut walk, part, mirror).await {

@@ -1,16 +1,19 @@
 //! Reads one partition on both sides and feeds a comparison.
 
-use super::{Mirrors, node_context, sources::unavailable};
-use crate::routing::lookup::Found;
-use imprint_mirror::{
-    Comparison, Difference, Fetched, Pace, Page, ReadError, Reader, Rules, SourceKind,
+use super::{
+    Mirrors, node_context,
+    sources::{SourceClient, unavailable},
 };
+use crate::routing::lookup::Found;
+use imprint_mirror::{Comparison, Difference, Fetched, Pace, Page, ReadError, Reader, Rules};
 use imprint_node_base::failure::{Failure, Reason};
 use imprint_node_state::controller::{
+    erasures::{ErasedKey, Marks},
     mirrors::MirrorRecord,
     settings::{COMPACTION, Settings},
 };
 use imprint_proto::v1::{self, position::At};
+use std::sync::Arc;
 use tokio::time::Instant;
 
 const POLL_BYTES: u32 = 2 << 20;
@@ -41,7 +44,11 @@ pub(super) struct Walk<'a> {
     mirrors: &'a Mirrors,
     found: &'a Found,
     reader: &'a mut dyn Reader,
-    kind: SourceKind,
+    client: &'a SourceClient,
+    /// The topic's id at the source.
+    source_id: &'a str,
+    /// What the source has erased in the partition, and by how many erasures. It is asked only when the sides differ.
+    erased: (Arc<Marks>, usize),
     source: Page,
     mirror: Page,
     pub comparison: Comparison,
@@ -58,7 +65,8 @@ impl<'a> Walk<'a> {
     pub fn new(
         mirrors: &'a Mirrors,
         found: &'a Found,
-        (reader, kind): (&'a mut dyn Reader, SourceKind),
+        (reader, client): (&'a mut dyn Reader, &'a SourceClient),
+        record: &'a MirrorRecord,
         comparison: Comparison,
     ) -> Self {
         let (source, mirror) = Default::default();
@@ -66,7 +74,9 @@ impl<'a> Walk<'a> {
             mirrors,
             found,
             reader,
-            kind,
+            client,
+            source_id: &record.source_id,
+            erased: Default::default(),
             source,
             mirror,
             comparison,
@@ -79,6 +89,46 @@ impl<'a> Walk<'a> {
 
     /// Compares some more of the offsets below `end`, unless a side has nothing new.
     pub async fn step(&mut self, end: u64) -> Result<(), WalkError> {
+        self.read(end).await?;
+        while !self.source.has_offsets_of(&self.mirror)
+            && Box::pin(self.learns_of_erasures()).await?
+        {
+            (self.source, self.mirror) = Default::default();
+            self.read(end).await?;
+        }
+        self.comparison
+            .advance(&mut self.source, &mut self.mirror, end)
+            .map_err(WalkError::Differs)
+    }
+
+    async fn learns_of_erasures(&mut self) -> Result<bool, Failure> {
+        let all = self.client.erasures().await?.unwrap_or_default();
+        let (mut marks, mut count) = (Marks::default(), 0);
+        for record in all
+            .iter()
+            .filter(|it| it.topic_id.to_string() == self.source_id)
+        {
+            if let Some((key, end)) = record
+                .key
+                .clone()
+                .zip(record.ends.get(self.found.index as usize))
+            {
+                // A mirror's server times can be later than its source's.
+                marks.add(
+                    &ErasedKey {
+                        until_us: u64::MAX,
+                        ..key
+                    },
+                    *end,
+                );
+                count += 1;
+            }
+        }
+        Ok(std::mem::replace(&mut self.erased, (Arc::new(marks), count)).1 != count)
+    }
+
+    /// Reads the next page of each side that has none left.
+    async fn read(&mut self, end: u64) -> Result<(), WalkError> {
         let at = self.comparison.next();
         if self.mirror.next <= at {
             self.read_mirror(at).await?;
@@ -101,9 +151,7 @@ impl<'a> Walk<'a> {
                 Err(ReadError::Unavailable(error)) => return Err(unavailable(error).into()),
             }
         }
-        self.comparison
-            .advance(&mut self.source, &mut self.mirror, end)
-            .map_err(WalkError::Differs)
+        Ok(())
     }
 
     /// As [`Comparison::rewinds`].
@@ -149,11 +197,16 @@ impl<'a> Walk<'a> {
     }
 
     async fn page(&self, fetched: Fetched, from: u64) -> Result<Page, Failure> {
-        let (kind, limit) = (self.kind, self.mirrors.max_inflated_bytes());
+        let (kind, limit) = (self.client.kind(), self.mirrors.max_inflated_bytes());
+        let erased = Arc::clone(&self.erased.0);
         let page = self.mirrors.node.compute_in_turn(
             imprint_node_base::turns::BACKGROUND,
             fetched.bytes(),
-            move || Page::of(&fetched, from, kind, limit),
+            move || {
+                Page::of(&fetched, from, kind, limit, |batch, record| {
+                    erased.covers(batch, record)
+                })
+            },
         );
         page.await?.map_err(unavailable)
     }

@@ -62,7 +62,9 @@ impl UserAdmin {
         let removed = self
             .remove_bindings(parse_bindings(&request.bindings)?, context)
             .await?;
-        if removed.is_empty() && request.bindings.iter().any(|one| !one.deny) {
+        let only_denials =
+            !request.bindings.is_empty() && request.bindings.iter().all(|one| one.deny);
+        if removed.is_empty() && !only_denials {
             self.confirm_revoked(context).await;
         }
         let deleted = removed.iter().map(Binding::to_wire).collect();

@@ -41,7 +41,8 @@ impl Saved {
 
     /// The topics in which a key was erased.
     pub fn topics(&self) -> Result<BTreeSet<String>, CliError> {
-        Ok(self.records()?.into_iter().map(|it| it.topic).collect())
+        let names = |it: ErasureRecord| it.letter_topics.into_keys().chain([it.topic]);
+        Ok(self.records()?.into_iter().flat_map(names).collect())
     }
 
     fn records(&self) -> Result<Vec<ErasureRecord>, CliError> {
@@ -112,10 +113,10 @@ impl Known {
         let wanted = self
             .records
             .iter()
-            .filter(|it| names.is_none_or(|(original, _)| it.topic == original));
-        for page in in_pages(wanted, |record| *record) {
+            .filter_map(|it| it.in_topic(names.map_or(&it.topic, |(original, _)| original)));
+        for page in in_pages(wanted, |record| record) {
             let request = v1::ImportErasuresRequest {
-                records: page.into_iter().map(envelope::encode_checked).collect(),
+                records: page.iter().map(envelope::encode_checked).collect(),
                 forgotten_us: self.forgotten_us,
                 topic: names.map_or("", |(_, name)| name).to_owned(),
             };

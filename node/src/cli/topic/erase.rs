@@ -16,7 +16,7 @@ use imprint_client::Code;
 use imprint_client::v1::{self, ErasureState, Figure, change::Kind};
 use imprint_node_base::support::{btree, figure, suggest::suggest};
 use imprint_node_state::schema_codecs::{Codec, Part, request_for_latest};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use std::time::Duration;
 
 const POLL_EVERY: Duration = Duration::from_millis(250);
@@ -62,22 +62,44 @@ pub struct ErasuresArgs {
     wait: bool,
 }
 
+/// Each field within `value`, as the JSON pointer to its object and its name.
+fn fields_of(value: &Value, pointer: &str) -> Vec<(String, String)> {
+    let within = |step: &str, inner| {
+        fields_of(
+            inner,
+            &format!("{pointer}/{}", step.replace('~', "~0").replace('/', "~1")),
+        )
+    };
+    match value {
+        Value::Object(all) => {
+            let own = all.keys().map(|name| (pointer.to_owned(), name.clone()));
+            own.chain(all.iter().flat_map(|(name, inner)| within(name, inner)))
+                .collect()
+        }
+        Value::Array(all) => (0u32..)
+            .zip(all)
+            .flat_map(|(index, inner)| within(&index.to_string(), inner))
+            .collect(),
+        _ => Vec::new(),
+    }
+}
+
 /// The key without each set of the fields that have their default, which an older schema may lack.
 fn without_defaults(key: &str, is_same_key: impl Fn(&str) -> bool) -> Vec<String> {
-    let Ok(whole) = serde_json::from_str::<Map<String, Value>>(key) else {
+    let Ok(whole) = serde_json::from_str::<Value>(key) else {
         return Vec::new();
     };
-    let without = |fields: &Map<String, Value>, name: &str| {
-        let mut fewer = fields.clone();
-        fewer.remove(name);
-        fewer
+    let without = |value: &Value, (object, name): &(String, String)| {
+        let mut fewer = value.clone();
+        fewer.pointer_mut(object)?.as_object_mut()?.remove(name)?;
+        Some(fewer)
     };
-    let text = |fields| Value::Object(fields).to_string();
-    let defaults = whole
-        .keys()
-        .filter(|name| is_same_key(&text(without(&whole, name))));
-    let mut all = vec![whole.clone()];
-    for name in defaults {
+    let mut defaults = fields_of(&whole, "");
+    defaults.retain(|field| {
+        without(&whole, field).is_some_and(|fewer| is_same_key(&fewer.to_string()))
+    });
+    let mut all = vec![whole];
+    for field in &defaults {
         // Beyond the limit, only the shortest one gets shorter.
         let from = if all.len() < MAX_SHORTENED {
             0
@@ -85,10 +107,10 @@ fn without_defaults(key: &str, is_same_key: impl Fn(&str) -> bool) -> Vec<String
             all.len() - 1
         };
         all.extend(Vec::from_iter(
-            all[from..].iter().map(|fields| without(fields, name)),
+            all[from..].iter().filter_map(|value| without(value, field)),
         ));
     }
-    all.into_iter().skip(1).map(text).collect()
+    all.iter().skip(1).map(Value::to_string).collect()
 }
 
 /// The key in each version of the topic's key subject, with the schema's id before it and without, as when a header has that.

@@ -1,6 +1,8 @@
 //! A command that takes effect only in a state like the one in which it was judged.
 
-use super::{ControllerState, command::CommandRecord, mutation::Mutation, settings::Settings};
+use super::{
+    ControllerState, TopicRecord, command::CommandRecord, mutation::Mutation, settings::Settings,
+};
 use crate::{
     failure::{Failure, Reason},
     version::JUDGED_COMMANDS,
@@ -33,17 +35,29 @@ envelope! {
     }
 }
 
+impl ControllerState {
+    /// Its users' topics that are not the same in `after`, each with what has become of it unless it is deleted.
+    pub fn topics_changed_in<'a>(
+        &'a self,
+        after: &'a Self,
+    ) -> impl Iterator<Item = (&'a Arc<TopicRecord>, Option<&'a Arc<TopicRecord>>)> {
+        self.topics.values().filter_map(|old| {
+            let new = after.topics.get(&old.name);
+            let is_same = new.is_some_and(|new| Arc::ptr_eq(old, new));
+            (!is_same && !old.is_internal())
+                .then(|| (old, new.filter(|new| new.topic_id == old.topic_id)))
+        })
+    }
+}
+
 impl Premise {
     /// For the change from `before` to `after`. One that was refused has none of these parts, so it must be refused again.
     pub fn of(before: &ControllerState, after: &ControllerState) -> Self {
-        let changed = before.topics.values().filter(|old| {
-            !old.is_internal()
-                && after
-                    .topics
-                    .get(&old.name)
-                    .is_none_or(|new| !Arc::ptr_eq(old, new))
-        });
-        let topics = Vec::from_iter(changed.map(|topic| topic.name.clone()));
+        let topics = Vec::from_iter(
+            before
+                .topics_changed_in(after)
+                .map(|(old, _)| old.name.clone()),
+        );
         let (old, new) = (&before.sections, &after.sections);
         let sets_groups =
             !Arc::ptr_eq(&old.configs, &new.configs) && old.configs.groups != new.configs.groups;

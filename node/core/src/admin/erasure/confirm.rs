@@ -211,7 +211,7 @@ impl Admin {
         topic: &TopicRecord,
         erasure: &ErasureRecord,
     ) -> Result<Vec<&'a Arc<TopicRecord>>, Failure> {
-        if erasure.letter_topics.is_empty() {
+        if erasure.letter_topics.len() == erasure.letters.len() {
             return Ok(Vec::new());
         }
         let readers = self
@@ -226,6 +226,7 @@ impl Admin {
         let due = erasure
             .letter_topics
             .iter()
+            .filter(|(name, _)| !erasure.letters.contains_key(*name))
             .filter(|(name, had_key)| **had_key || fed.contains(name.as_str()));
         Ok(due.filter_map(|(name, _)| state.topics.get(name)).collect())
     }
@@ -263,7 +264,7 @@ impl Admin {
         let forgotten = ask_each(nodes.iter().map(|node| self.ask_to_forget(*node))).await;
         let forgotten: Result<(), Failure> = forgotten.into_iter().collect();
         forgotten.map_err(held_up("a node's queues cannot confirm"))?;
-        // Nobody can read it yet. A kept message that it lacks ends at the next `group retry`.
+        // Nobody can read it yet. The restore does this once it has opened the topic.
         if state.sections.restore.is_filling(topic) {
             return Ok(());
         }

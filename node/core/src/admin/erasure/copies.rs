@@ -12,12 +12,12 @@ use imprint_node_base::{
     support::list::abridged,
 };
 use imprint_node_state::controller::{
-    ControllerState, TopicRecord,
+    ControllerState,
     configs::{SHARE_TOPICS, items},
     erasures::{ErasedKey, ErasureRecord},
 };
 use imprint_proto::v1::{self, Figure, Missing};
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Of topics or nodes, in one description.
 const MAX_NAMED: usize = 5;
@@ -45,7 +45,7 @@ impl Admin {
             ),
             copy(
                 "backups",
-                "the files of any backup from before the erasure is done; a restore leaves the messages out",
+                "the files of any backup from before the erasure is done, and topics that were restored from one before; a later restore leaves the messages out",
             ),
         ];
         let Some(topic) = state.topics.get(name) else {
@@ -72,27 +72,30 @@ impl Admin {
     }
 
     /// The dead-letter topics of the queues that may read the topic `name`: those that the caller's erasure covers, and the others.
+    /// One that does not exist counts too, since a backup may have it.
     fn letter_topics<'a>(
         &self,
         state: &'a ControllerState,
         name: &str,
         context: &CallContext,
-    ) -> (Vec<&'a Arc<TopicRecord>>, Vec<&'a Arc<TopicRecord>>) {
-        let mut topics = BTreeMap::new();
+    ) -> (Vec<&'a str>, Vec<&'a str>) {
+        let mut topics = BTreeSet::new();
         for (group, configs) in &state.sections.configs.groups {
             let only = configs.get(SHARE_TOPICS.name).map_or("", String::as_str);
             if only.is_empty() || items(only).any(|one| one == name) {
-                let target = dead_letter_topic(state, group).filter(|target| *target != name);
-                topics.extend(target.and_then(|target| state.topics.get_key_value(target)));
+                topics.extend(dead_letter_topic(state, group).filter(|target| *target != name));
             }
         }
-        topics.into_values().partition(|topic| {
+        topics.into_iter().partition(|target| {
             let may = |right| {
                 self.node
                     .access
-                    .may(context, right, Resource::Topic(&topic.name))
+                    .may(context, right, Resource::Topic(target))
             };
-            may(Right::Delete) && may(Right::Write) && check_erasable(state, topic).is_ok()
+            let topic = state.topics.get(*target);
+            may(Right::Delete)
+                && may(Right::Write)
+                && topic.is_none_or(|topic| check_erasable(state, topic).is_ok())
         })
     }
 
@@ -108,7 +111,10 @@ impl Admin {
         // One without a leader is erased later.
         let context = &context.within(context.left() / 2);
         let topics = self.letter_topics(state, name, context).0.into_iter();
-        let counts = topics.map(|topic| async move {
+        let counts = topics.map(|target| async move {
+            let Some(topic) = state.topics.get(target) else {
+                return (target.to_owned(), Figure::exact(0));
+            };
             let ends = vec![u64::MAX; topic.partitions.len()];
             let found = self
                 .search_topic(topic, (key, &ends), purpose, context)
@@ -122,12 +128,12 @@ impl Admin {
     fn dead_letters(&self, state: &ControllerState, name: &str, context: &CallContext) -> String {
         let mut topics = self.letter_topics(state, name, context).1;
         let (all, access) = (topics.len(), &self.node.access);
-        topics.retain(|topic| access.may(context, Right::Describe, Resource::Topic(&topic.name)));
+        topics.retain(|topic| access.may(context, Right::Describe, Resource::Topic(topic)));
         let mut text =
             "dead letters in a topic that no queue names now, or that came by way of another topic"
                 .to_owned();
         if !topics.is_empty() {
-            let named = abridged(topics.iter().map(|topic| topic.name.clone()), MAX_NAMED);
+            let named = abridged(topics.iter().map(ToString::to_string), MAX_NAMED);
             text += &format!(
                 "; those in topics that are protected or mirrors, or where you may not erase: {named}"
             );

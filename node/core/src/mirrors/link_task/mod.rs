@@ -9,7 +9,6 @@
 //! * A new mirror is readable only after its first checkpoint, so it gets a partial one. The mirrors that are behind then count as
 //!   left out until the next whole one.
 
-mod erasures;
 mod floors;
 mod notes;
 mod read;
@@ -17,8 +16,8 @@ mod store;
 mod topics;
 
 use super::{
-    LinkNotes, MirrorReport, Mirrors, Progress, SOURCE_TIMEOUT, node_context, sync::survey_link,
-    transactions,
+    LinkNotes, MirrorReport, Mirrors, Progress, SOURCE_TIMEOUT, erasures::Followed, node_context,
+    sync::survey_link, transactions,
 };
 use imprint_node_base::{config::keys, failure::Failure, request::CallContext};
 use imprint_node_state::controller::{
@@ -59,7 +58,7 @@ struct LinkTask {
     notes: LinkNotes,
     /// A problem for each group whose offsets the last checkpoint could not store.
     refused_groups: Vec<String>,
-    erasures: erasures::Followed,
+    erasures: Followed,
 }
 
 pub(super) async fn run(mirrors: Arc<Mirrors>, link: String) {
@@ -76,7 +75,7 @@ pub(super) async fn run(mirrors: Arc<Mirrors>, link: String) {
         checkpoints: 0,
         notes: LinkNotes::default(),
         refused_groups: Vec::new(),
-        erasures: erasures::Followed::default(),
+        erasures: Followed::default(),
     };
     loop {
         let (next, spec) = (Instant::now() + interval, task.spec());
@@ -204,12 +203,9 @@ impl LinkTask {
         let synced = mirrors.sync(&self.link, &survey, at_us).await;
         problems.extend(synced.problems.into_values());
         self.notes.withheld = synced.withheld;
-        if let Some(source) = client
-            .source
-            .imprint()
-            .filter(|_| survey.cluster_id == link.spec.cluster_id)
-        {
-            problems.extend(Box::pin(self.follow_erasures(source, &report)).await);
+        if survey.cluster_id == link.spec.cluster_id {
+            let follow = mirrors.follow_erasures(&self.link, &client, &report, &mut self.erasures);
+            problems.extend(Box::pin(follow).await);
         }
         if let Err(failure) = Box::pin(mirrors.adopt_default(&client, &self.link)).await {
             tracing::debug!(%failure, "a link has not got its default yet");
@@ -233,7 +229,7 @@ impl LinkTask {
 }
 
 /// By partition; `None` where no leader has reported.
-fn progress_of<'a>(
+pub(super) fn progress_of<'a>(
     state: &'a ControllerState,
     report: &'a MirrorReport,
     topic: &str,

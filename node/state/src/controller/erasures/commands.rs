@@ -105,8 +105,7 @@ impl ControllerState {
         let running = BTreeSet::from_iter(self.running_erasures().map(|(id, _)| id));
         let erasures = Arc::make_mut(&mut self.sections.erasures);
         erasures.revision += 1;
-        for (id, mut erasure) in erasures.by_id.extract_if(.., |id, _| !running.contains(id)) {
-            erasure.letter_topics.clear();
+        for (id, erasure) in erasures.by_id.extract_if(.., |id, _| !running.contains(id)) {
             erasures.ended.insert(id, envelope::encode(&erasure));
         }
         let needed = BTreeSet::from_iter(erasures.by_id.values().flat_map(|it| &it.repeats));
@@ -151,7 +150,6 @@ impl Mutation for StartErasure {
         let erasures = Arc::make_mut(&mut state.sections.erasures);
         let id = erasures.next_id();
         if let Some(parent) = erasures.by_id.get_mut(&parent) {
-            parent.letter_topics.remove(&erasure.topic);
             parent.letters.insert(erasure.topic.clone(), id);
         }
         erasures.by_id.insert(id, erasure);

@@ -73,7 +73,8 @@ envelope! {
         /// How many messages a search found, and whether it was complete.
         #[since(1)]
         found: (u64, bool) = (0, false),
-        /// The dead-letter topics that it may still erase in, each with whether the key may have been there when it began.
+        /// The dead-letter topics that it covers, each with whether the key may have been there when it began. An older backup may
+/// have letters in any of them.
         #[since(1)]
         letter_topics: BTreeMap<String, bool> = BTreeMap::new(),
         /// By dead-letter topic, the id of the erasure that it has begun there.
@@ -117,6 +118,17 @@ impl ErasureRecord {
                 ..key
             }),
             ..Self::default()
+        }
+    }
+
+    /// What it erases in a restore of the topic `name`.
+    pub fn in_topic(&self, name: &str) -> Option<Self> {
+        match self.topic == name {
+            true => Some(self.clone()),
+            false => self
+                .letter_topics
+                .contains_key(name)
+                .then(|| self.of_letters(name)),
         }
     }
 

@@ -97,9 +97,9 @@ dockerfile_after() {
 
 write_checksum() { (cd "${1%/*}" && if have sha256sum; then sha256sum "${1##*/}"; else shasum -a 256 "${1##*/}"; fi) >"$1.sha256"; }
 
-# export_released DIR COMMIT: the sources of a release, from git history.
+# export_released DIR COMMIT [PATH...]: the sources of a release, from git history.
 export_released() {
-  rm -rf "$1" && mkdir -p "$1" && git -C "$ROOT" archive "$2" | tar -x -m -C "$1"
+  rm -rf "$1" && mkdir -p "$1" && git -C "$ROOT" archive "${@:2}" | tar -x -m -C "$1"
 }
 
 # rust-toolchain.toml names an exact version. Where that very compiler is installed under another name (`stable`, say) and rustup

@@ -16,6 +16,13 @@ fn files_with(cluster: &Cluster, node: u64, text: &str) -> Option<String> {
     search(&cluster.node(node).data_dir, text)
 }
 
+fn is_in_wals(cluster: &Cluster) -> bool {
+    [1, 2].into_iter().all(|id| {
+        search(&cluster.node(id).data_dir.join("state"), SECRET)
+            .is_some_and(|found| found.contains(".wal"))
+    })
+}
+
 /// The files below `dir` that contain `text`, as it is or in compressed blocks. `None` if one was deleted during the search.
 fn search(dir: &Path, text: &str) -> Option<String> {
     let grep = |pattern: &[&str]| {
@@ -53,8 +60,7 @@ async fn after_the_maximum_lag_no_file_of_an_idle_topic_has_a_deleted_value() {
     produce(&cluster, "kept", "a value that stays");
     eventually!("the value is in the write-ahead logs", {
         produce(&cluster, "deleted", SECRET);
-        let is_in_wal = |id| files_with(&cluster, id, SECRET).is_some_and(|f| f.contains(".wal"));
-        [1, 2].into_iter().all(is_in_wal)
+        is_in_wals(&cluster)
     })
     .await;
     // This node misses the tombstones and the pass.
@@ -120,11 +126,12 @@ async fn after_an_erasure_under_kills_no_node_and_no_object_has_a_value_of_the_k
     })
     .await;
 
+    // An eviction zeroes the partition's part of the write-ahead log.
+    run(&cluster, "topic alter t --set local_retention_ms=1h");
     let lines = String::from_iter((0..200).map(|n| format!("kept{n}=stays-{n}.\n{secret}")));
     eventually!("the value is in the write-ahead logs", {
         write(&cluster, "--partitioner murmur2", &lines);
-        let is_in_wal = |id| files_with(&cluster, id, SECRET).is_some_and(|f| f.contains(".wal"));
-        [1, 2].into_iter().all(is_in_wal)
+        is_in_wals(&cluster)
     })
     .await;
     for flags in ["--partitioner crc32", "-p 5", "-p 6 --transactional-id x"] {

@@ -376,7 +376,7 @@ async fn a_promotion_carries_an_erasure_that_its_link_has_not_seen_yet() {
     erase(&main, "t");
     says(&standby, "consume t -e", 0, SECRET);
     ok(&standby, "mirror promote t");
-    ok(&standby, "mirror delete main --yes");
+    ok(&standby, "mirror delete main");
     ok(&standby, "topic erasures t --id 1 --wait");
     assert_erased(&standby, "t", 5);
     assert_no_file_has_it(&mut standby);

@@ -39,6 +39,14 @@ async fn an_only_replica_uses_no_offset_again_until_an_operator_accepts_the_loss
     .await;
     ok(&cluster, "cluster elect-without 1 --only 0 --yes");
     waits(&cluster, "t/0").await;
+    // Until then, the acceptance is only in memory.
+    eventually!(
+        "the controller is trusted",
+        cluster
+            .log_of(1)
+            .contains("the suspect replica has caught up group=0")
+    )
+    .await;
 
     // A restart accepts nothing.
     cluster.stop(1);

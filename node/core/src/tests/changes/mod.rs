@@ -484,18 +484,19 @@ async fn two_harmless_changes_at_once_do_not_delete_together() {
 
 #[test]
 fn no_change_does_more_than_was_accepted() {
-    assert_eq!(first_fault(0..40), None);
+    assert_eq!(first_fault(0..10), None);
 }
 
 #[test]
 #[ignore = "long"]
 fn long_no_change_does_more_than_was_accepted() {
-    let halves = [40..1000, 1000..2000].map(|seeds| std::thread::spawn(|| first_fault(seeds)));
+    let halves = [10..1000, 1000..2000].map(|seeds| std::thread::spawn(|| first_fault(seeds)));
     assert_eq!(halves.map(|half| half.join().unwrap()), [None, None]);
 }
 
 #[test]
-fn the_model_notices_each_guard_that_is_taken_out() {
+#[ignore = "long"]
+fn long_the_model_notices_each_guard_that_is_taken_out() {
     for (guard, fault) in [
         (Guard::SparedKeepsDenials, "which is spared"),
         (Guard::DenialsComeFirst, "only between two steps"),

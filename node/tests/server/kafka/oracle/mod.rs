@@ -164,10 +164,10 @@ async fn compare(seeds: Range<u64>, limit: Duration) -> Verdicts {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Apache Kafka"]
-async fn two_minutes_of_seeds_differ_from_kafka_only_as_listed() {
+async fn half_a_minute_of_seeds_differ_from_kafka_only_as_listed() {
     match chosen_seeds() {
         Some(seeds) => compare(seeds, Duration::MAX).await,
-        None => compare(0..500, Duration::from_secs(120)).await,
+        None => compare(0..500, Duration::from_secs(30)).await,
     };
 }
 

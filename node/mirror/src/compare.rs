@@ -3,7 +3,8 @@
 //! Compaction runs on both sides, at different times. So a record that only one side has is no difference if the other side compacts,
 //! and the record is a tombstone or precedes another of its key on its own side. Until that is found, its key is *pending*.
 //!
-//! A mirror keeps the records that its source has given up since, or aborted for lack of their marker. Each side erases at its own time.
+//! A mirror keeps the records that its source has given up since, or aborted for lack of their marker. It also has erased ones until it
+//! follows their erasure.
 
 use crate::{
     config::SourceKind,
@@ -338,7 +339,7 @@ impl Comparison {
                 _ if offset < self.next => {}
                 (None, Some(kept)) if source.has_lost(kept) => self.note_kept(kept),
                 (None, Some(kept)) if source.has_erased(kept) => self.note_kept(kept),
-                (Some(kept), None) if mirror.has_erased(kept) => self.note_kept(kept),
+
                 (Some(kept), None) if self.rules.excuses_mirror && mirror.has_lost(kept) => {
                     self.note_kept(kept)
                 }
@@ -476,7 +477,7 @@ mod tests {
             ("a_c", "abc", Ok(2)),
             ("abc", "a_c", Err(1)),
             ("a.c", "azc", Ok(2)),
-            ("azc", "a.c", Ok(2)),
+            ("azc", "a.c", Err(1)),
             ("a#c", "azc", Err(1)),
         ] {
             assert_eq!(

@@ -176,6 +176,25 @@ async fn no_restore_brings_back_dead_letters_that_were_gone_at_the_erasure_or_a_
     ok(&new, &format!("{restore} --allow-open"));
     assert_eq!(letters(&new, "dead"), [0, 2]);
     says(&new, "group retry keeps", 0, "2 waiting");
+
+    // A later topic of that name has the same offsets.
+    ok(&cluster, "topic delete jobs -y");
+    ok(&cluster, "topic create jobs");
+    fill(&cluster, "jobs", 1);
+    cluster.imprint(&[
+        "consume", "jobs", "--queue", "buries", "-e", "--exec", "false",
+    ]);
+    eventually!(
+        "it has dead letters too",
+        letters(&cluster, "dead") == [1, 3]
+    )
+    .await;
+    ok(&cluster, &format!("backup {store}"));
+    ok(
+        &cluster,
+        &format!("restore {store} --topic dead --as later"),
+    );
+    assert_eq!(letters(&cluster, "later"), [1, 3]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -363,7 +382,8 @@ async fn a_promotion_carries_an_erasure_that_its_link_has_not_seen_yet() {
         one_node(&[]).await,
         one_node(&[("IMPRINT_MIRROR_INTERVAL", "5m")]).await,
     );
-    ok(&main, "topic create t");
+    // The erasure would add this setting, for which a promotion waits too.
+    ok(&main, "topic create t --set compress_history=false");
     fill(&main, "t", 5);
     ok(
         &standby,
@@ -373,9 +393,10 @@ async fn a_promotion_carries_an_erasure_that_its_link_has_not_seen_yet() {
         ),
     );
     wait_state(&standby, &["t"], "mirroring").await;
-    erase(&main, "t");
     says(&standby, "consume t -e", 0, SECRET);
+    ok(&main, &format!("topic erase t --key {KEY} -y"));
     ok(&standby, "mirror promote t");
+    says(&main, "topic erasures t", 0, "done");
     ok(&standby, "mirror delete main");
     ok(&standby, "topic erasures t --id 1 --wait");
     assert_erased(&standby, "t", 5);

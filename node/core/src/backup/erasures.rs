@@ -50,6 +50,12 @@ impl Backups<'_> {
                 .map_or(0, |(id, _)| *id);
             let may_read = |name: &str| filter.allows(Right::Read, Part::Topic(name));
             for (_, mut record) in page {
+                // A mirror follows only those with a topic id. A recovery may have given their offsets to other messages.
+                if record.recoveries != state.sections.recoveries.count
+                    || matches!(state.erasure_phase(&record), ErasurePhase::Stopped(_))
+                {
+                    record.topic_id = 0;
+                }
                 record.letter_topics.retain(|name, _| may_read(name));
                 record.letters.retain(|name, _| may_read(name));
                 let allowed = match may_read(&record.topic) {
@@ -271,11 +277,11 @@ impl Backups<'_> {
                 .pass_erased(topic, &CallContext::node(context.left() / 2))
                 .await;
             passed.map_err(|failure| {
-                Subreason::ErasureRunning.failure(format!(
-                    "the queues of topic {} have erased jobs: {}",
-                    topic.name, failure.message
-                ))
-            })?;
+let message = format!("topic {} is restored, but its queues keep erased jobs until `imprint group retry`: {}", topic.name, failure.message);
+match failure.is_safe_to_retry() {
+    true => Subreason::ErasureRunning.failure(message),
+    false => failure.with_message(message),
+}})?;
         }
         Ok(())
     }

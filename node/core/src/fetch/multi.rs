@@ -121,6 +121,8 @@ pub struct MultiRead<'a> {
     offsets: u64,
     read_in_vain: u64,
     loads: Loads,
+    /// The ids of the topics whose records it holds while it waits.
+    waits_with: Vec<u64>,
 }
 
 impl MultiRead<'_> {
@@ -148,18 +150,36 @@ impl MultiRead<'_> {
             }
         }
         let available: usize = cursors.iter().map(|cursor| cursor.available()).sum();
-        cursors.iter().any(|cursor| cursor.ends_the_wait())
+        let is_complete = cursors.iter().any(|cursor| cursor.ends_the_wait())
             || self.total >= self.max_bytes.max(1)
-            || available >= self.min_bytes
+            || available >= self.min_bytes;
+        if !is_complete {
+            let filled = cursors.iter().filter(|cursor| cursor.sink.bytes() > 0);
+            self.waits_with = filled
+                .map(|cursor| cursor.hosted.found.topic.topic_id)
+                .collect();
+        }
+        is_complete
     }
 
     /// Whether another round is worthwhile: before the wait was over, a load ended or `news` returned true.
     pub async fn wait(&mut self, news: impl Future<Output = bool>) -> bool {
         let mut stopping = self.fetch.node.stopping();
+        // Its records must not outlast their erasure.
+        let erased = async {
+            let mut states = self.fetch.node.controller.clone();
+            let is_erased = states.wait_for(|state| {
+                state
+                    .running_erasures()
+                    .any(|(_, it)| self.waits_with.contains(&it.topic_id))
+            });
+            _ = is_erased.await.is_ok();
+        };
         tokio::select! {
             biased;
             _ = stopping.wait_for(|stopping| *stopping) => false,
             () = tokio::time::sleep_until(self.until) => false,
+            () = erased, if !self.waits_with.is_empty() => false,
             Some(()) = self.loads.next() => true,
             news = news => news,
         }
@@ -304,6 +324,7 @@ impl Fetch {
             held: self.read_budget.take_anyway(0),
             offsets: 0,
             read_in_vain: 0,
+            waits_with: Vec::new(),
             loads: Loads::new(),
         }
     }

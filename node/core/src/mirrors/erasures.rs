@@ -1,4 +1,4 @@
-//! Repeats in the mirrors the erasures of an Imprint source.
+//! Repeats in the mirrors the erasures that are done at an Imprint source.
 //!
 //! Each is first recorded, and begins once the mirror has its offsets or is switched to: until then a fetch from before it could
 //! still be appended.
@@ -15,6 +15,7 @@ use imprint_node_base::{
 use imprint_node_state::controller::{
     ControllerState,
     erasures::{ErasureRecord, ImportErasures, StartErasure, in_pages},
+    mirrors::topics::MirrorName,
     protection::is_protected,
 };
 use imprint_proto::envelope;
@@ -139,12 +140,32 @@ impl Mirrors {
         problems
     }
 
-    /// Takes over those of the source's records that are of the link's mirrors.
-    pub(super) async fn record_erasures(
+    /// A planned switch leaves no erasure behind. Returns what it must wait for.
+    pub(super) async fn record_last_erasures(
         &self,
         link: &str,
-        all: &[ErasureRecord],
-    ) -> Result<(), Failure> {
+        mirrors: &[MirrorName],
+    ) -> Result<Option<String>, Failure> {
+        let state = self.node.controller();
+        let source = self
+            .client_of(link, &state.sections.mirrors.link(link)?.spec.source)
+            .await?;
+        let all = source.erasures().await?.unwrap_or_default();
+        self.record_erasures(link, &all).await?;
+
+        let mut running = all
+            .iter()
+            .filter(|it| it.done_us.is_none() && it.topic_id != 0);
+        let running = running.find(|it| {
+            mirrors
+                .iter()
+                .any(|mirror| it.in_topic(&mirror.name).is_some())
+        });
+        Ok(running.map(|it| format!("the source is erasing a key in topic {:?}; `imprint topic erasures` there says what that waits for", it.topic)))
+    }
+
+    /// Takes over those of the source's records that are of the link's mirrors.
+    async fn record_erasures(&self, link: &str, all: &[ErasureRecord]) -> Result<(), Failure> {
         let (state, mut records) = (self.node.controller(), Vec::new());
         let (own, mirrors) = (
             &state.sections.erasures,
@@ -156,7 +177,7 @@ impl Mirrors {
                 .get(&record.topic)
                 .filter(|it| !it.is_promoted() && it.source_id == record.topic_id.to_string());
             if let Some((mirror, mut key)) = mirror.zip(record.key.clone())
-                && !known.contains(&(record.token, mirror.topic_id))
+                && record.done_us.is_some() && !known.contains(&(record.token, mirror.topic_id))
                 // It may be one that was forgotten here.
                 && record.begun_us > own.forgotten_us
             {

@@ -279,9 +279,8 @@ impl Mirrors {
             }
         }
         Box::pin(self.follow_before_promotion(link)).await?;
-        let source = &state.sections.mirrors.link(link)?.spec.source;
-        if let Some(erasures) = self.client_of(link, source).await?.erasures().await? {
-            Box::pin(self.record_erasures(link, &erasures)).await?;
+        if let Some(waiting_for) = Box::pin(self.record_last_erasures(link, mirrors)).await? {
+            return Ok(Outcome::Waits(waiting_for));
         }
         let (attempt, sealed) = self.seal(mirrors, context).await?;
         if let Some((topic, index)) =

@@ -9,7 +9,9 @@ use imprint_node_base::failure::Subreason;
 use imprint_node_state::controller::erasures::{ErasureRecord, in_pages};
 use imprint_proto::envelope;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
+
+const RETRY_AFTER: Duration = Duration::from_millis(250);
 
 /// As of the moment before a backup began. So it has no message of an erasure that is done here.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -126,7 +128,7 @@ impl Known {
     }
 }
 
-/// Repeats the call that ends a restore while the cluster removes erased keys. Each call waits for a while.
+/// Repeats the call that ends a restore while the cluster removes erased keys.
 pub async fn finish(
     meter: &Meter,
     call: impl AsyncFn() -> Result<(), ClientError>,
@@ -135,6 +137,7 @@ pub async fn finish(
         match call().await {
             Err(error) if error.reason() == Some(Subreason::ErasureRunning.name()) => {
                 meter.note_seldom(&format!("waiting: {}", error.message()));
+                tokio::time::sleep(RETRY_AFTER).await;
             }
             result => return Ok(result?),
         }

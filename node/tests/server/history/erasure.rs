@@ -130,3 +130,24 @@ async fn an_erasure_rewrites_a_segment_that_only_the_bucket_has_and_stops_with_i
     let waited = cluster.imprint(&format!("topic erasures t --id {id} --wait"));
     assert!(waited.unwrap_err().contains("the topic was deleted"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fetch_that_waits_for_more_bytes_is_answered_when_an_erasure_begins() {
+    let cluster = Cluster::with_secret(&[]).await;
+    // The erasure waits for this transaction, so it cannot be done before the answer.
+    let mut producer = start(&cluster.client, "open").await;
+    let message = NewMessage {
+        key: Some(KEY.as_bytes()),
+        ..NewMessage::default()
+    };
+    let sent = producer.topic("t").await.unwrap().send(message).await;
+    sent.unwrap().wait().await.unwrap();
+    let (mut wire, request) = (cluster.connect(1).await, fetch_request("t", &[0], 0));
+    let request = request.with_min_bytes(1 << 20).with_max_wait_ms(300_000);
+    let waits = wire.fetch(12, &request);
+    let (reply, _) = tokio::join!(
+        tokio::time::timeout(std::time::Duration::from_secs(25), waits),
+        cluster.erase()
+    );
+    assert!(!records_in(&reply.expect("before limits.max_wait")).is_empty());
+}

@@ -13,6 +13,7 @@ use imprint_node_state::{
     controller::{
         ControllerState,
         erasures::{ErasurePhase, ErasureRecord},
+        protection::is_protected,
     },
 };
 use imprint_proto::v1::{self, Figure, Missing};
@@ -72,11 +73,10 @@ impl Admin {
         mut unreached: Vec<v1::UnreachedCopy>,
     ) -> v1::Erasure {
         let (phase, detail) = match state.erasure_phase(erasure) {
-            ErasurePhase::Running if state.sections.erasures.ended.contains_key(&id) => (
-                v1::ErasureState::Running,
-                "it is of the mirror's source, and is repeated once the mirror has its offsets"
-                    .to_owned(),
-            ),
+            ErasurePhase::Running if state.sections.erasures.ended.contains_key(&id) => {
+                let (phase, why) = of_source(state, id, erasure);
+                (phase, why.to_owned())
+            }
             ErasurePhase::Running => (
                 v1::ErasureState::Running,
                 self.node.duties.erasures.detail(erasure.topic_id, id),
@@ -105,4 +105,29 @@ impl Admin {
             repeats: erasure.repeats.len() as u32,
         }
     }
+}
+
+/// The state of an erasure that a mirror has recorded, and not finished.
+fn of_source(
+    state: &ControllerState,
+    id: u64,
+    erasure: &ErasureRecord,
+) -> (v1::ErasureState, &'static str) {
+    let (topic, mut running) = (
+        &state.topics[&erasure.topic],
+        state.erasures_in(erasure.topic_id),
+    );
+    let why = if running.any(|(_, it)| it.repeats.contains(&id)) {
+        "it is of the mirror's source, and is being repeated"
+    } else if state.sections.mirrors.of(topic).is_none() {
+        return (
+            v1::ErasureState::Stopped,
+            "its link was deleted before it could be repeated; erase the key again",
+        );
+    } else if is_protected(&topic.settings) {
+        "it is of the mirror's source, and waits while the topic has protected=true"
+    } else {
+        "it is of the mirror's source, and is repeated once the mirror has its offsets"
+    };
+    (v1::ErasureState::Running, why)
 }

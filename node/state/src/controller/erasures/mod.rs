@@ -74,7 +74,7 @@ envelope! {
         #[since(1)]
         found: (u64, bool) = (0, false),
         /// The dead-letter topics that it covers, each with whether the key may have been there when it began. An older backup may
-/// have letters in any of them.
+        /// have letters in any of them.
         #[since(1)]
         letter_topics: BTreeMap<String, bool> = BTreeMap::new(),
         /// By dead-letter topic, the id of the erasure that it has begun there.
@@ -104,7 +104,7 @@ impl ErasureRecord {
         self.done_us.unwrap_or(self.begun_us)
     }
 
-    /// The record that erases its dead letters in `topic`, up to any offset and time.
+    /// The record that erases its dead letters in `topic`, up to any offset. Later ones are of another topic with its name.
     pub fn of_letters(&self, topic: &str) -> Self {
         let origin = Some((self.topic.clone(), self.ends.clone()));
         Self {
@@ -113,7 +113,7 @@ impl ErasureRecord {
             begun_us: self.begun_us,
             recoveries: self.recoveries,
             key: self.key.clone().map(|key| ErasedKey {
-                until_us: u64::MAX,
+                until_us: key.until_us.max(self.ended_us()),
                 origin,
                 ..key
             }),

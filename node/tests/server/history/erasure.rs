@@ -133,7 +133,7 @@ async fn an_erasure_rewrites_a_segment_that_only_the_bucket_has_and_stops_with_i
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fetch_that_waits_for_more_bytes_is_answered_when_an_erasure_begins() {
-    let cluster = Cluster::with_secret(&[]).await;
+    let cluster = Cluster::with_secret(&[("cleanup_policy", "delete")]).await;
     // The erasure waits for this transaction, so it cannot be done before the answer.
     let mut producer = start(&cluster.client, "open").await;
     let message = NewMessage {

@@ -12,6 +12,7 @@ use crate::mixed_versions::TOPIC;
 async fn killed_nodes_are_upgraded_from_the_last_release_and_rolled_back() {
     let released = binary_in(LAST);
     let mut cluster = Cluster::start_all_with(&released).await;
+    cluster.set(&[("IMPRINT_CLUSTER_MAX_VERSION", "9")]);
     let topic = cluster.create_topic(TOPIC, &[]).await;
     let load = Load::start(&cluster, TOPIC, 3);
     for program in [binary(), released.clone(), binary(), released] {

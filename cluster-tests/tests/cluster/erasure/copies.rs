@@ -253,13 +253,14 @@ async fn a_queue_that_has_read_ahead_delivers_no_erased_job() {
     worker.next().await.unwrap().accept().await.unwrap();
     erase(&cluster, "t");
     let mut jobs = Vec::new();
-    while jobs.last().is_none_or(|last| last != "last") {
+    while !jobs.iter().any(|job| job == "last") {
         for job in worker.next_batch(50).await.unwrap() {
             jobs.push(job.payload.clone());
             job.accept().await.unwrap();
         }
     }
-    jobs.retain(|job| job != "stays");
+    // The erasure's tombstone is empty.
+    jobs.retain(|job| job != "stays" && !job.is_empty());
     assert_eq!(jobs, ["last"]);
 }
 

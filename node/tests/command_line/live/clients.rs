@@ -36,5 +36,9 @@ fn clients_are_listed_ranked_and_disconnected() {
     assert_reports(&live.run(&disconnect, ""), 2, "--yes is required");
     let done = live.json(&format!("{disconnect} -y"));
     assert_eq!(done["disconnected"], json!({ "value": 1, "missing": null }));
-    assert_eq!(live.json(&format!("client list {own}"))["rows"], json!([]));
+    // The command's own connection may get the port that is now free.
+    assert_eq!(
+        live.json(&format!("client list {own} --protocol HTTP"))["rows"],
+        json!([])
+    );
 }

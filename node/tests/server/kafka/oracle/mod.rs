@@ -124,11 +124,12 @@ async fn compare(seeds: Range<u64>, limit: Duration) -> Verdicts {
     let is_chosen = |name: String| only.as_ref().is_none_or(|only| *only == name);
     let seeds = seeds.filter(|seed| is_chosen(format!("{:?}", Scenario::of(*seed))));
     let (seeds, began) = (RefCell::new(seeds), Instant::now());
+    let mixed = || single.mixed_partitions.get() + pair.mixed_partitions.get();
     let next = || {
         seeds
             .borrow_mut()
             .next()
-            .filter(|_| began.elapsed() < limit)
+            .filter(|_| began.elapsed() < limit || mixed() == 0)
     };
     let verdicts = RefCell::new(Verdicts::default());
     join_all((0..WORKERS).map(async |worker| {
@@ -156,7 +157,7 @@ async fn compare(seeds: Range<u64>, limit: Duration) -> Verdicts {
     .await;
     let verdicts = verdicts.into_inner();
     verdicts.assert_clean();
-    let mixed = single.mixed_partitions.get() + pair.mixed_partitions.get();
+    let mixed = mixed();
     println!("{mixed} partitions had plain batches and packed ones of every codec");
     assert!(mixed > 0 || chosen_seeds().is_some());
     verdicts

@@ -24,6 +24,14 @@ fn fill(cluster: &Cluster, target: &str, count: usize) {
     ok(cluster, &format!("produce {target} -K = --file {input}"));
 }
 
+fn register_key(cluster: &Cluster, schema: &str) {
+    let path = file(cluster, schema);
+    ok(
+        cluster,
+        &format!("schema register t-key {path} --type avro"),
+    );
+}
+
 fn erase(cluster: &Cluster, topics: &str) {
     says(
         cluster,
@@ -57,13 +65,7 @@ async fn a_key_is_found_in_each_version_of_its_schema_and_text_that_matches_none
         let schema = format!(
             r#"{{"type":"record","name":"K","fields":[{{"name":"id","type":"string"}}{added}]}}"#
         );
-        ok(
-            &cluster,
-            &format!(
-                "schema register t-key {} --type avro",
-                file(&cluster, &schema)
-            ),
-        );
+        register_key(&cluster, &schema);
         let input = file(
             &cluster,
             &format!("{{\"id\":\"a\"}}={SECRET}\n{{\"id\":\"b\"}}=stays\n"),
@@ -109,13 +111,7 @@ async fn a_key_is_found_under_an_older_schema_that_lacks_a_nested_default() {
         );
         let schema =
             format!(r#"{{"type":"record","name":"K","fields":[{{"name":"of","type":{inner}}}]}}"#);
-        ok(
-            &cluster,
-            &format!(
-                "schema register t-key {} --type avro",
-                file(&cluster, &schema)
-            ),
-        );
+        register_key(&cluster, &schema);
         let input = file(
             &cluster,
             &format!(

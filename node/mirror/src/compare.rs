@@ -48,7 +48,6 @@ pub struct Page {
     revoked: Vec<Range<u64>>,
     /// By offset, the digests of an Imprint source's aborted records.
     aborted: BTreeMap<u64, u64>,
-
     pub next: u64,
 }
 
@@ -83,7 +82,6 @@ impl Page {
             max_inflated_bytes.max(CEILING_MAX_BATCH_BYTES),
         );
         let (mut page, mut inflated_bytes) = (Self::until(from), 0);
-
         for entry in fetched.entries(from, limits) {
             let entry = match entry {
                 Err(_) if page.next > from => break,
@@ -339,7 +337,6 @@ impl Comparison {
                 _ if offset < self.next => {}
                 (None, Some(kept)) if source.has_lost(kept) => self.note_kept(kept),
                 (None, Some(kept)) if source.has_erased(kept) => self.note_kept(kept),
-
                 (Some(kept), None) if self.rules.excuses_mirror && mirror.has_lost(kept) => {
                     self.note_kept(kept)
                 }

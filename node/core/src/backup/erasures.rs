@@ -277,11 +277,15 @@ impl Backups<'_> {
                 .pass_erased(topic, &CallContext::node(context.left() / 2))
                 .await;
             passed.map_err(|failure| {
-let message = format!("topic {} is restored, but its queues keep erased jobs until `imprint group retry`: {}", topic.name, failure.message);
-match failure.is_safe_to_retry() {
-    true => Subreason::ErasureRunning.failure(message),
-    false => failure.with_message(message),
-}})?;
+                let message = format!(
+                    "topic {} is restored, but its queues keep erased jobs until `imprint group retry`: {}",
+                    topic.name, failure.message
+                );
+                match failure.is_safe_to_retry() {
+                    true => Subreason::ErasureRunning.failure(message),
+                    false => failure.with_message(message),
+                }
+            })?;
         }
         Ok(())
     }

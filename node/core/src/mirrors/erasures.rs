@@ -177,7 +177,8 @@ impl Mirrors {
                 .get(&record.topic)
                 .filter(|it| !it.is_promoted() && it.source_id == record.topic_id.to_string());
             if let Some((mirror, mut key)) = mirror.zip(record.key.clone())
-                && record.done_us.is_some() && !known.contains(&(record.token, mirror.topic_id))
+                && record.done_us.is_some()
+                && !known.contains(&(record.token, mirror.topic_id))
                 // It may be one that was forgotten here.
                 && record.begun_us > own.forgotten_us
             {

@@ -13,7 +13,7 @@ pub async fn work(client: Client, stop: impl Future) -> Result<(), Box<dyn Error
             _ = &mut stop => return Ok(worker.close().await?),
         };
         let acknowledged = match job.text().filter(|address| address.contains('@')) {
-            // Another attempt would not help: it goes to the dead-letter topic.
+            // Another attempt would not help: it is dead-lettered or kept.
             None => job.reject().await,
             Some(address) if send_email(address).await.is_ok() => {
                 worker.accept_and_take_next(job).await

@@ -407,10 +407,39 @@ impl Client {
         partitions: &[u32],
         at_node: Option<u64>,
     ) -> Result<Vec<v1::PartitionOffsets>, ClientError> {
+        self.get_offsets(topic, partitions, at_node, false).await
+    }
+
+    /// The oldest open transaction in each of these partitions that has one. Committed reads stop at it.
+    ///
+    /// # Errors
+    /// As [`Client::offsets`].
+    pub async fn open_transactions(
+        &self,
+        topic: &str,
+        partitions: &[u32],
+    ) -> Result<Vec<(u32, v1::OpenTransaction)>, ClientError> {
+        let all = self
+            .get_offsets(topic, partitions, None, true)
+            .await?
+            .into_iter();
+        Ok(all
+            .filter_map(|one| Some((one.partition, one.open_transaction?)))
+            .collect())
+    }
+
+    async fn get_offsets(
+        &self,
+        topic: &str,
+        partitions: &[u32],
+        at_node: Option<u64>,
+        with_transactions: bool,
+    ) -> Result<Vec<v1::PartitionOffsets>, ClientError> {
         let request = v1::GetOffsetsRequest {
             topic: topic.to_owned(),
             partitions: partitions.to_vec(),
             at_node,
+            with_transactions,
         };
         let plan = Plan::idempotent(at_node.map_or(Want::Any, Want::Node));
         let reply = self

@@ -40,6 +40,8 @@ pub(crate) struct Details {
     pub retry_after: Option<Duration>,
     /// The limit that the request exceeded.
     pub limit: Option<u64>,
+    /// The offsets that were removed from the position on were all transaction markers.
+    pub only_markers: bool,
 }
 
 impl Details {
@@ -50,6 +52,7 @@ impl Details {
             && !info.reason.is_empty()
         {
             details.limit = info.metadata.get("limit").and_then(|n| n.parse().ok());
+            details.only_markers = info.metadata.contains_key("only_markers");
             details.reason = Some(info.reason);
         }
         details.retry_after = status

@@ -266,6 +266,10 @@ impl ClientError {
         self.0.details.offsets
     }
 
+    pub(crate) fn has_lost_only_markers(&self) -> bool {
+        self.0.details.only_markers
+    }
+
     /// How many offsets retention or a trim removed before they were read, if that stopped a consumer or a worker. For tombstones
     /// that expired unread it is 1, although there may be more. See [`OnTrimmed`](crate::OnTrimmed).
     pub fn trimmed(&self) -> Option<u64> {

@@ -46,6 +46,8 @@ pub enum Partitioner {
     /// The one that the topic names. The first producer that needs it has the cluster settle it: as the one that placed the
     /// stored keys, or else `Murmur2`. Where there is no topic to ask, as in [`partition`](Self::partition), it is `Murmur2`.
     OfTopic,
+    /// The default of Sarama: 32-bit FNV-1a as a signed number, whose remainder loses its sign.
+    Fnv1a,
 }
 
 impl Partitioner {
@@ -55,6 +57,7 @@ impl Partitioner {
             Self::Xxh3 => partition_for_key(key, partitions),
             Self::Murmur2 | Self::OfTopic => (murmur2(key) & 0x7fff_ffff) % partitions.max(1),
             Self::Crc32 => crc32fast::hash(key) % partitions.max(1),
+            Self::Fnv1a => fnv1a(key).cast_signed().unsigned_abs() % partitions.max(1),
         }
     }
 
@@ -63,6 +66,7 @@ impl Partitioner {
         ("xxh3", Self::Xxh3),
         ("murmur2", Self::Murmur2),
         ("crc32", Self::Crc32),
+        ("fnv1a", Self::Fnv1a),
     ];
 
     /// The hash of this name in [`NAMED`](Self::NAMED).
@@ -85,6 +89,12 @@ impl Partitioner {
             name => Self::named(name),
         }
     }
+}
+
+fn fnv1a(key: &[u8]) -> u32 {
+    key.iter().fold(0x811c_9dc5, |hash, byte| {
+        (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193)
+    })
 }
 
 /// 32-bit MurmurHash2 with Kafka's seed.

@@ -1,5 +1,6 @@
 // The page of clients, and the writers and readers of a topic.
 
+import assert from "node:assert/strict";
 import { once } from "node:events";
 import { connect } from "node:net";
 import { after, before } from "node:test";
@@ -26,6 +27,7 @@ async function kafkaClient(clientId) {
 
 test("a topic names its writers and readers, a client id stays text, and a silent node is named", async (page, running) => {
   await cluster.run("topic create orders -p 1");
+  await cluster.run(`topic create ${Array.from({ length: 12 }, (_, at) => `single-${at}`).join(" ")} -p 3 -r 1`);
   await cluster.run("produce orders", "one");
   await page.goto(`${cluster.url()}#/topics/orders`);
   const roles = card(page, "Writers and readers").locator("dd");
@@ -40,10 +42,18 @@ test("a topic names its writers and readers, a client id stays text, and a silen
   await see(card(page, "Users"), "Anonymous");
   await press(page, "Connections");
   await page.getByLabel("Filter by any name").fill("kafka");
-  await hasTexts(column(card(page, "Connections"), 3), ["<img src=x onerror=alert(1)>‹U+202E›"]);
+  await hasTexts(column(card(page, "Connections"), 8), ["<img src=x onerror=alert(1)>‹U+202E›"]);
   await review(page, "clients");
 
   await cluster.stopNode(3);
   await see(page, "The clients of node 3 are missing");
   await see(page, /at least \d+ \(the rest is unavailable\)/);
+});
+
+test("the overview folds the equal findings of a dead node", async (page) => {
+  await page.goto(cluster.url());
+  const findings = card(page, "Needs attention");
+  await see(findings, "node-down");
+  await see(findings, /and \d+ more of this kind/);
+  assert.ok((await findings.locator("li:visible").count()) < 10);
 });

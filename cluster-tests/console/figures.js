@@ -42,6 +42,13 @@ export async function visit(page, path) {
   await page.locator("main .loading").waitFor({ state: "detached" });
 }
 
+/**
+ * The text of each, without the findings that are folded into it.
+ * @param {Element[]} elements
+ */
+const ownTexts = (elements) =>
+  elements.map((one) => [...one.childNodes].map((part) => (part.nodeName === "DETAILS" ? "" : part.textContent)).join(""));
+
 /** @param {Page} page */
 export async function overview(page) {
   await visit(page, "");
@@ -49,7 +56,9 @@ export async function overview(page) {
   await badge.getByText("Checking").waitFor({ state: "detached" });
   const attention = card(page, "Needs attention");
   const [verdict, problems, warnings, more] = await Promise.all(
-    [badge, ...["li.bad", "li.warning", "footer"].map((part) => attention.locator(part))].map((part) => part.allTextContents()),
+    [badge, ...["li.bad", "li.warning", "footer"].map((part) => attention.locator(part))].map((part) =>
+      part.evaluateAll(ownTexts),
+    ),
   );
   // Each line ends with its code.
   const texts = (/** @type {string[]} */ lines) => lines.map((line) => line.replace(/ [a-z-]+$/, ""));
@@ -106,4 +115,4 @@ export async function describedTotals(cluster, group, user, timeout = TIMEOUT) {
 }
 
 /** @param {string} text */
-export const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}.`;
+export const sentence = (text) => `${text.replace(/^[a-z](?=[a-z']*[ ,])/, (first) => first.toUpperCase()).replaceAll("`", "")}.`;

@@ -264,7 +264,7 @@ const CLUSTERS = [
             now('capacity_used{cap="read_streams"')[0] / now('capacity_limit{cap="read_streams"')[0] >= 0.8,
         },
         verdict: "Unhealthy",
-        findings: [/^Node 1 is low on disk space/, /^Read_streams is at 100% of its limit/],
+        findings: [/^Node 1 is low on disk space/, /^read_streams is at 100% of its limit/],
       },
       {
         name: "its disk is full, after its third restart",
@@ -486,16 +486,21 @@ async function compareHealth(page, cluster, user, state) {
   const { healthy, problems, warnings } = JSON.parse(stdout);
   assert.equal(status, healthy ? 0 : 4);
   const all = [...problems, ...warnings].map(sentence);
-  const first = all.slice(0, MAX_FINDINGS).map(steady);
-  assert.deepEqual(
-    { ...shown, problems: shown.problems.map(steady), warnings: shown.warnings.map(steady) },
-    {
-      verdict: healthy ? "Healthy" : "Unhealthy",
-      problems: first.slice(0, problems.length),
-      warnings: first.slice(problems.length),
-      more: all.length - first.length,
-    },
-  );
+  assert.equal(shown.verdict, healthy ? "Healthy" : "Unhealthy");
+  // The page groups findings by their code, and counts those that it has no room for.
+  const lines = shown.problems.length + shown.warnings.length;
+  assert.equal(lines + shown.more, all.length, stdout);
+  assert.ok(lines >= Math.min(all.length, MAX_FINDINGS));
+  for (const [onPage, printed] of [
+    [shown.problems, problems],
+    [shown.warnings, warnings],
+  ]) {
+    const unmatched = printed.map((text) => steady(sentence(text)));
+    for (const line of onPage.map(steady)) {
+      assert.ok(unmatched.includes(line), `${line} in ${stdout}`);
+      unmatched.splice(unmatched.indexOf(line), 1);
+    }
+  }
   if (user !== "admin") return;
   assert.equal(shown.verdict, state.verdict, stdout);
   for (const finding of state.findings ?? [])

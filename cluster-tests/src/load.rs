@@ -46,11 +46,16 @@ pub struct Load {
 
 /// A batch of one message.
 pub fn batch_of(payload: &[u8]) -> ProducerBatch {
+    batch_at(payload, 1)
+}
+
+/// As [`batch_of`], with the producer's time.
+pub fn batch_at(payload: &[u8], origin_timestamp_us: u64) -> ProducerBatch {
     let mut builder = BatchBuilder::new(BatchLimits::default());
     builder
         .push(Message {
             id: rand::random(),
-            origin_timestamp_us: 1,
+            origin_timestamp_us,
             payload,
             headers: &[],
         })

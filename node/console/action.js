@@ -130,12 +130,15 @@ export class Action {
    */
   async #run(work, ifUnknown) {
     if (this.#busy) return;
+    const steps = this.#steps;
     [this.#busy, this.#error] = [true, undefined];
     try {
       await work();
     } catch (error) {
       if (!(error instanceof ApiError)) throw error;
       this.#error = notice("bad", sentence(error.message), (error.status === 0 || error.status >= 500) && ifUnknown);
+      // The user has confirmed, and must learn of the failure also after closing the dialog.
+      if (ifUnknown) this.#steps ??= steps;
     } finally {
       this.#busy = false;
       redraw();

@@ -1,5 +1,7 @@
 // Numbers and times as text. NaN and null mean unknown.
 
+import { h } from "./dom.js";
+
 /** @import { Figure } from "./types.js" */
 
 export const UNKNOWN = "–";
@@ -95,7 +97,12 @@ export function ranges(numbers) {
   return firsts.map((first, at) => (first === lasts[at] ? first : `${first}–${lasts[at]}`)).join(", ");
 }
 
-/** @param {string} message One of the node's, which have no capital and no full stop. */
+/**
+ * Shows its commands as code, and drops the names of the request's fields. A name at its start keeps its case.
+ * @param {string} message One of the node's, which have no capital and no full stop.
+ */
 export function sentence(message) {
-  return `${message.charAt(0).toUpperCase()}${message.slice(1)}.`;
+  const plain = message.replace(/^(set|unset|settings|before|shift)(: |\.)|\bto\.\w+: /g, "");
+  const text = `${plain.replace(/^[a-z](?=[a-z']*[ ,])/, (first) => first.toUpperCase())}.`;
+  return text.split(/`([^`]+)`/).map((part, at) => (at % 2 ? h("code", {}, part) : part));
 }

@@ -39,6 +39,8 @@ const SECTIONS = {
 
 let currentSession = new AbortController();
 let visits = 0;
+/** The node has served this tab without a login. */
+let isOpen = false;
 
 /** Ends the current session's requests. */
 function renew() {
@@ -66,12 +68,13 @@ function signOut(reason) {
   renew();
   setAuthorization(null);
   document.title = "Sign in · Imprint";
-  mount(signInPage(reason, connect));
+  mount(signInPage(reason, connect, isOpen));
   queueMicrotask(() => document.querySelector("input")?.focus());
 }
 
 /** @param {Session} session */
 function start(session) {
+  isOpen ||= !session.user;
   const signal = renew();
   const history = new History();
   const cluster = new Remote(async () => {
@@ -140,7 +143,8 @@ function pageAt([section, name, tab], query, context) {
  */
 function topBar({ session, cluster }, section) {
   const connection = cluster.error ? badge("bad", "Disconnected") : h("span.muted", {}, `Connected to node ${session.node}`);
-  const user = session.user && [h("b", {}, session.user), h("button", { onclick: () => signOut("") }, "Sign out")];
+  const button = h("button", { onclick: () => signOut("") }, session.user ? "Sign out" : "Sign in");
+  const user = [session.user && h("b", {}, session.user), button];
   return h(
     "header.top",
     {},

@@ -23,6 +23,7 @@ export interface Responses {
   clients: Clients;
   access: Access;
   /** The hash is empty if there is nothing to tell by. */
+  tenants: Tenant[];
   "key-hash": { key_hash: string; partitions: number; key_subject?: string; value_subject?: string };
   subjects: { subjects: SubjectSummary[]; next: string };
   subject: Subject;
@@ -65,7 +66,7 @@ export interface Cluster {
   reporting: string[];
   all_report: boolean;
   topics: TopicSummary[];
-  lags: { group: string; topics: string[]; lag: Figure }[];
+  lags: { group: string; topics: string[]; lag: Figure; kept: number }[];
   /** Null without `describe` on the cluster. */
   details: Details | null;
 }
@@ -89,6 +90,15 @@ export interface Finding extends Record<"code" | "text" | "remedy", string> {
 export type Report = { problems: string[]; findings: Finding[] };
 
 /** Numbers of partitions. Null if a live node did not reply. */
+export type Tenant = {
+  prefix: string;
+  is_full: boolean;
+  bytes: Figure;
+  max_bytes: number | null;
+  partitions: number;
+  max_partitions: number | null;
+};
+
 export type Health = { leaderless: number; under_replicated: number } | null;
 
 export interface ClusterNode {
@@ -122,6 +132,8 @@ export interface TopicSummary {
   partitions: number;
   replication: number;
   health: Health;
+  /** Why it takes no writes. */
+  refusal: string | null;
   bytes_in: number;
   bytes_out: number;
   stored_bytes: Figure;
@@ -220,6 +232,7 @@ export interface GroupPartition {
 }
 
 export interface Queue extends Record<"backlog" | "in_flight" | "redeliveries" | "blocked" | "kept" | "not_due", Figure> {
+  blockers: number;
   /** Null if no message waits or is delayed. */
   next_due_ms: number | null;
   problems: string[];
@@ -237,6 +250,7 @@ export interface Queue extends Record<"backlog" | "in_flight" | "redeliveries" |
     max_in_flight: number;
     dead_letter_topic: string;
     drops_exhausted: boolean;
+    keeps_rejected: boolean;
     backoff_ms: number[];
     delay_ms: number;
     ordered: boolean;
@@ -303,7 +317,7 @@ export interface Preview {
 
 export interface Message extends Preview {
   producer_time_us: number;
-  headers: { name: Bytes; kind: string | null; value: Bytes }[];
+  headers: { name: Bytes; kind: string | null; value: Bytes | null }[];
   header_count: number;
 }
 

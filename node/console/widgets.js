@@ -95,8 +95,9 @@ export function badge(tone, text) {
   return h(`span.badge.${tone}`, {}, text);
 }
 
-/** @param {Health} health */
-export function healthBadge(health) {
+/** @param {{ health: Health, refusal: string | null }} topic */
+export function healthBadge({ health, refusal }) {
+  if (refusal) return badge("bad", "Takes no writes");
   if (!health) return badge("neutral", "Unknown");
   if (health.leaderless) return badge("bad", `${integer(health.leaderless)} without a leader`);
   if (health.under_replicated) return badge("warning", `${integer(health.under_replicated)} under-replicated`);

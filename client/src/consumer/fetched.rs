@@ -6,7 +6,10 @@ use imprint_proto::batch::{
     BatchError, FrameView, PRODUCER_HEADER_KEY, StampedBatch, UserHeaderView, split_batches,
     user_headers,
 };
-use imprint_proto::{kafka::is_tombstone, v1};
+use imprint_proto::{
+    kafka::{is_tombstone, producer_time_us},
+    v1,
+};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -155,7 +158,7 @@ pub fn records_of(batch: &StampedBatch) -> impl Iterator<Item = Record<'_>> {
     batch.frames().map(move |frame: FrameView<'_>| Record {
         offset: frame.offset(base),
         timestamp_us: time,
-        origin_timestamp_us: frame.origin_timestamp(origin),
+        origin_timestamp_us: producer_time_us(&frame, origin),
         id: frame.id,
         payload: frame.payload,
         headers: frame.user_headers,

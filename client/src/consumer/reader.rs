@@ -362,7 +362,9 @@ impl Reader {
             return Err(error);
         }
         let until = self.assignment.end_offset.unwrap_or(u64::MAX);
+        let has_missed = !error.has_lost_only_markers();
         let next_offset = match self.assignment.on_trimmed {
+            _ if !has_missed => start,
             OnTrimmed::Fail => {
                 let (count, partition) = (start.min(until) - from, &self.assignment.partition);
                 let message = format!(
@@ -384,8 +386,12 @@ impl Reader {
             metadata_may_be_stale: false,
             since_us: None,
             epochs: Vec::new(),
-            skipped: next_offset.min(until) - from,
-            requested_range: next_offset..until,
+            skipped: if has_missed {
+                next_offset.min(until) - from
+            } else {
+                0
+            },
+            requested_range: if has_missed { next_offset } else { from }..until,
             batches: Vec::new(),
         })
     }

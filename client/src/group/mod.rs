@@ -150,6 +150,7 @@ impl Client {
         let member = SessionConfig {
             groups: groups.clone(),
             join_request: v1::JoinGroupRequest {
+                host: String::new(),
                 group: group.to_owned(),
                 member_id: member_id.clone(),
                 static_name: options.static_name.clone().unwrap_or_default(),

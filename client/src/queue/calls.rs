@@ -173,6 +173,26 @@ impl Queues {
         Ok(self.client.ask(request).await?.messages)
     }
 
+    /// Gives up the unfinished messages that retention or a trim has removed, so that workers go on, and returns the number of
+    /// their offsets. It changes nothing else, and covers the same partitions as [`Queues::retry`].
+    ///
+    /// # Errors
+    /// `GROUP_NOT_FOUND`, `TOPIC_NOT_FOUND`, `FEATURE_INACTIVE` before logical version 10, or one of the [common
+    /// errors](ClientError#common-errors).
+    pub async fn accept_loss(
+        &self,
+        group: &str,
+        topic: Option<&str>,
+        partitions: &[u32],
+    ) -> Result<u64, ClientError> {
+        let request = v1::AcceptLossRequest {
+            group: group.to_owned(),
+            topic: topic.unwrap_or_default().to_owned(),
+            partitions: partitions.to_vec(),
+        };
+        Ok(self.client.ask(request).await?.offsets)
+    }
+
     /// Adds a worker, or keeps its session alive.
     ///
     /// # Errors

@@ -48,6 +48,7 @@ pub struct Job {
     /// The delivery limit, if the queue has no dead-letter topic.
     drops_at: Option<u32>,
     keeps_exhausted: bool,
+    keeps_rejected: bool,
     has_backoff: bool,
 }
 
@@ -58,7 +59,11 @@ impl Job {
         reply: &mut v1::ReceiveResponse,
         max_handling: Duration,
     ) -> Vec<Job> {
-        locks.trimmed.fetch_max(reply.trimmed, Ordering::Relaxed);
+        // A reply that only has outcomes may know no count.
+        match reply.messages.is_empty() && !reply.outcomes.is_empty() {
+            true => _ = locks.trimmed.fetch_max(reply.trimmed, Ordering::Relaxed),
+            false => locks.trimmed.store(reply.trimmed, Ordering::Relaxed),
+        }
         let messages = std::mem::take(&mut reply.messages).into_iter();
         let job = |message| Job::new(locks, message, reply, max_handling);
         messages.map(job).collect()
@@ -83,6 +88,7 @@ impl Job {
             locks: Arc::clone(locks),
             drops_at: reply.drops.then_some(reply.delivery_limit),
             keeps_exhausted: reply.keeps_exhausted,
+            keeps_rejected: reply.keeps_rejected,
             has_backoff: reply.has_backoff,
         }
     }
@@ -113,13 +119,13 @@ impl Job {
         self.locks.undo(claims, self.deliveries).await
     }
 
-    /// Whether this verdict loses the message: the queue has no dead-letter topic, and the message is rejected, or at the delivery
-    /// limit of a queue that drops those.
+    /// Whether this verdict loses the message: the queue has no dead-letter topic, and drops the messages that are rejected or
+    /// at the delivery limit.
     pub fn is_dropped_by(&self, verdict: Verdict) -> bool {
         self.drops_at.is_some_and(|limit| match verdict {
             Verdict::Accept => false,
             Verdict::Release => self.deliveries >= limit && !self.keeps_exhausted,
-            Verdict::Reject => true,
+            Verdict::Reject => !self.keeps_rejected,
         })
     }
 

@@ -239,8 +239,8 @@ impl Worker {
         &self.locks.worker.member_id
     }
 
-    /// How many unfinished offsets of this worker's topics retention or a trim has removed since the queue was created or reset.
-    /// Each request for jobs updates it.
+    /// How many unfinished offsets of this worker's topics retention or a trim has removed since the queue was created or reset,
+    /// or its loss was [accepted](Queues::accept_loss). Each request for jobs updates it.
     pub fn trimmed(&self) -> u64 {
         self.locks.trimmed.load(Ordering::Relaxed)
     }

@@ -402,6 +402,7 @@ impl LogService for Service {
             start_offset: 0,
             commit_offset: end,
             end_offset: end,
+            open_transaction: None,
         };
         let partitions = vec![only];
         Ok(Response::new(v1::GetOffsetsResponse { partitions }))

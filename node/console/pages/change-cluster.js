@@ -29,7 +29,7 @@ export function changeClusterAction({ session, signal }, config) {
  * @param {AbortSignal} signal
  */
 export function settingsSteps(own, example, hint, change, page, signal) {
-  const before = new Map(own.map((one) => [one.name, one.value]));
+  const before = new Map(own.map((one) => [one.name, one.value || "none"]));
   const form = new Form({ settings: [...before].map((pair) => pair.join("=")).join("\n") });
   function review() {
     const after = new Map(pairs(form.values.settings));

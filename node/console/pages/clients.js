@@ -24,7 +24,10 @@ import {
   warnings,
 } from "../widgets.js";
 
-const WINDOW_MS = 1000;
+/** A shorter window misses the clients that send in bursts, so it serves only until the first long one has passed. */
+const WINDOW_MS = 10_000;
+const FIRST_WINDOW_MS = 1000;
+const PAUSE_MS = 100;
 const TOPIC_REFRESH_MS = 5000;
 /** The writers, and the readers, that a topic's page names. */
 const MAX_NAMED = 10;
@@ -66,36 +69,36 @@ function links(title, section, of) {
 }
 
 /**
- * A connection shows its totals, and a sum its rates.
  * @param {string} by
+ * @param {() => number} seconds The window of the rows.
  * @returns {Column<ClientRow>[]}
  */
-function columns(by) {
+function columns(by, seconds) {
   const isSingle = by === "connection";
   /** @type {(bytes: number) => string} */
-  const bytes = (bytes) => (isSingle ? size(bytes) : rate((bytes * 1000) / WINDOW_MS));
+  const bytes = (bytes) => rate(bytes / seconds());
   /** @type {(count: number) => string} */
-  const count = (count) => (isSingle ? integer(count) : `${compact((count * 1000) / WINDOW_MS)}/s`);
+  const count = (count) => `${compact(count / seconds())}/s`;
   /** @type {[boolean, Column<ClientRow>][]} */
   const all = [
     [by === "topic", { title: "Topic", cell: (row) => link("topics", row.topic ?? ""), sort: (row) => row.topic ?? "" }],
     [by !== "topic", { title: "User", cell: userOf, sort: (row) => row.user ?? "" }],
     [isSingle || by === "client", text("Address", (row) => row.address)],
+    [true, numeric("In", (row) => row.bytes_in, bytes)],
+    [true, numeric("Out", (row) => row.bytes_out, bytes)],
+    [isSingle, links("Writes", "topics", (row) => row.topics_written)],
+    [isSingle, links("Reads", "topics", (row) => row.topics_read)],
+    [isSingle, links("Groups", "groups", (row) => row.groups)],
     [isSingle || by === "client", text("Client id", (row) => row.client_id)],
     [isSingle || by === "client", text("Software", (row) => row.software)],
     [isSingle || by === "client", text("Protocol", (row) => row.protocol)],
     [isSingle, numeric("Node", (row) => row.node ?? NaN)],
     [!isSingle, numeric("Connections", (row) => row.connections)],
-    [true, numeric("In", (row) => row.bytes_in, bytes)],
-    [true, numeric("Out", (row) => row.bytes_out, bytes)],
     [by !== "topic", numeric("Requests", (row) => row.requests, count)],
     [by !== "topic", numeric("Errors", (row) => row.errors, count)],
     [by !== "topic", numeric("Failed logins", (row) => row.failed_logins, count)],
     [by !== "topic", numeric("Throttled", (row) => row.throttled, count)],
     [isSingle, numeric("Idle for", (row) => row.idle_ms, duration)],
-    [isSingle, links("Writes", "topics", (row) => row.topics_written)],
-    [isSingle, links("Reads", "topics", (row) => row.topics_read)],
-    [isSingle, links("Groups", "groups", (row) => row.groups)],
   ];
   return all.filter(([isShown]) => isShown).map(([, column]) => column);
 }
@@ -112,9 +115,14 @@ function unanswered(list) {
  */
 export function clientsPage({ signal }, tab, topic) {
   const [by, title] = Object.entries(TABS).find(([by]) => by === tab) ?? ["user", TABS.user];
-  const query = { by, window_ms: `${by === "connection" ? 0 : WINDOW_MS}`, ...(topic && { topic }) };
-  const list = new Remote(() => call("clients", query, signal)).follow(signal);
-  const table = new Table(columns(by), (row, filter) => {
+  let windowMs = FIRST_WINDOW_MS;
+  const list = new Remote(async () => {
+    const data = await call("clients", { by, window_ms: `${windowMs}`, ...(topic && { topic }) }, signal);
+    windowMs = WINDOW_MS;
+    return data;
+  }).follow(signal, PAUSE_MS);
+  const seconds = () => (list.data?.window_ms ?? WINDOW_MS) / 1000;
+  const table = new Table(columns(by, seconds), (row, filter) => {
     const names = [row.user, row.claimed_user, row.address, row.client_id, row.software, row.protocol, row.topic];
     return [...names, ...row.topics_written, ...row.topics_read, ...row.groups].join(" ").toLowerCase().includes(filter);
   });
@@ -122,9 +130,9 @@ export function clientsPage({ signal }, tab, topic) {
 
   /** @param {Clients} data */
   function view(data) {
-    const { total, window_ms } = data;
+    const { total } = data;
     /** @type {(bytes: number) => string} */
-    const bytes = (bytes) => (window_ms ? rate((bytes * 1000) / window_ms) : size(bytes));
+    const bytes = (bytes) => rate(bytes / seconds());
     const omitted = `This list omits ${integer(data.omitted_rows)} rows with fewer bytes. Filter or sort them with `;
     return [
       warnings(unanswered(data)),
@@ -133,6 +141,7 @@ export function clientsPage({ signal }, tab, topic) {
         "Open connections": figure(total.connections),
         In: figure(total.bytes_in, bytes),
         Out: figure(total.bytes_out, bytes),
+        "Averaged over": `${seconds()} s`,
       }),
       card(title, table.search("Filter by any name"), table.view(data.rows, empty("None now"))),
     ];

@@ -53,7 +53,7 @@ export function groupPage(context, name) {
   /** @param {Group} data */
   function view(data) {
     return [
-      data.members.length > 0 && warnings(data.problems),
+      warnings(data.problems),
       stats({
         Lag: figure(data.lag),
         "Oldest unread": figure(data.oldest_ms, duration),

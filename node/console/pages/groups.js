@@ -5,13 +5,18 @@
 import { pages, Remote } from "../api.js";
 import { sparkline } from "../chart.js";
 import { h } from "../dom.js";
-import { plural, UNKNOWN } from "../format.js";
+import { integer, plural, UNKNOWN } from "../format.js";
 import { figures, numeric, Table } from "../table.js";
 import { badge, card, code, empty, heading, link, loaded, notice } from "../widgets.js";
 
 /** @param {number} members */
 export function groupBadge(members) {
   return members > 0 ? badge("good", "Active") : badge("neutral", "No members");
+}
+
+/** @param {number} count */
+function keptBadge(count) {
+  return count > 0 && badge("warning", `${integer(count)} kept`);
 }
 
 /** @param {Member} member */
@@ -27,6 +32,7 @@ export function groupsPage({ cluster, history, session, signal }) {
   const sampled = ({ name, queue }) =>
     cluster.data?.lags.find((lag) => lag.group === name) ?? {
       topics: [],
+      kept: 0,
       lag: {
         value: null,
         missing: cluster.data?.all_report === false ? "unavailable" : queue ? "without a position yet" : "not sampled",
@@ -39,7 +45,7 @@ export function groupsPage({ cluster, history, session, signal }) {
     [
       { title: "Name", cell: (group) => link("groups", group.name), sort: (group) => group.name },
       { title: "Type", cell: (group) => (group.queue ? "Queue" : "Consumer"), sort: (group) => Number(group.queue) },
-      { title: "Status", cell: (group) => groupBadge(group.members) },
+      { title: "Status", cell: (group) => [groupBadge(group.members), " ", keptBadge(sampled(group).kept)] },
       { title: "Topics", cell: (group) => h("span.name", {}, topics(group)) },
       numeric("Members", (group) => group.members),
       figures("Lag", (group) => sampled(group).lag),

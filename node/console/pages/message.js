@@ -37,6 +37,7 @@ export function messageDialog(topic, topic_id, { partition, offset }, signal, on
 function summary(message) {
   /** @type {[Content, Content][]} */
   const headers = message.headers.map(({ name, kind, value }) => {
+    if (!value) return [inline(name), h("span.muted", {}, "null")];
     const text = kind && scalar(kind, value);
     return [inline(name), text ? [h("span.data", {}, text), h("span.muted", {}, ` ${kind}`)] : inline(value)];
   });

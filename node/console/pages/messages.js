@@ -145,6 +145,7 @@ class Browser {
   constructor(topic, found, query, signal) {
     this.topic = topic;
     this.id = found.topic_id;
+    this.count = found.partitions;
     this.choices = partitionChoices(found.partitions);
     this.signal = signal;
     /** @type {(name: string, allowed: string[]) => string} */
@@ -178,20 +179,24 @@ class Browser {
   }
 
   /**
-   * Starts again if the name now belongs to another topic, whose offsets have nothing to do with the rows.
+   * Starts again if "All" has become more, or the name now belongs to another topic, whose offsets have nothing to do with the rows.
    * @param {string} reads
    * @param {AbortSignal} signal
    */
   async request(reads, signal) {
     const found = await call("messages", { topic: this.topic, reads }, signal);
-    if (found.topic_id === this.id) return found;
-    const wasLive = this.listing.tail;
-    [this.id, this.choices] = [found.topic_id, partitionChoices(found.partitions)];
-    [this.form.values.partition] = this.choices.keys();
+    const isRecreated = found.topic_id !== this.id;
+    if (!isRecreated && found.partitions <= this.count) return found;
+    const [wasLive, chosen] = [this.listing.tail, this.form.values.partition];
+    const wasAll = this.choices.get(chosen)?.length === this.count;
+    [this.id, this.count, this.choices] = [found.topic_id, found.partitions, partitionChoices(found.partitions)];
+    if (!isRecreated && !wasAll && this.choices.has(chosen)) return found;
+    const block = isRecreated ? 0 : Math.floor(parseInt(chosen) / MAX_PARTITIONS);
+    this.form.values.partition = [...this.choices.keys()][block];
     this.listing = this.search();
-    this.#isRecreated = true;
+    this.#isRecreated = isRecreated;
     if (wasLive) this.listing.follow();
-    throw new ApiError(404, "the topic was re-created");
+    throw new ApiError(404, "the topic has changed");
   }
 
   toggleTail() {

@@ -1,5 +1,6 @@
 // The cluster: what needs attention, its traffic and its nodes.
 
+/** @import { Content, View } from "../dom.js" */
 /** @import { Context } from "../main.js" */
 /** @import { Cluster, ClusterNode, Details, Report } from "../types.js" */
 import { call, Remote } from "../api.js";
@@ -11,6 +12,8 @@ import { numeric, Table } from "../table.js";
 import { badge, card, code, empty, heading, loaded, meter, notice, route, stats } from "../widgets.js";
 
 const MAX_FINDINGS = 20;
+/** More findings with one code are folded. */
+const MAX_ALIKE = 3;
 const CHECK_EVERY_MS = 5000;
 const DISK_TONES = /** @type {const} */ ({ enough: "info", low: "warning", full: "bad" });
 
@@ -112,12 +115,25 @@ function attention({ findings }, { moves, joining }) {
   const notes = joining.map((id) => `node ${id} was added and has not started yet`);
   if (moves) notes.push(`${plural(moves, "partition")} moving: see \`imprint cluster moves\``);
   const problemsFirst = findings.toSorted((one, other) => one.severity.localeCompare(other.severity));
-  const items = problemsFirst.map(({ severity, text, more, ...one }) => {
+  /** @type {(one: Report["findings"][0], ...rest: Content[]) => View} */
+  const item = ({ severity, text, more, ...one }, ...rest) => {
     const line = sentence(more ? `${text} (and ${integer(more)} more)` : text);
-    return h(`li.${severity === "problem" ? "bad" : "warning"}`, { title: one.remedy }, line, " ", code(one.code));
+    return h(`li.${severity === "problem" ? "bad" : "warning"}`, { title: one.remedy }, line, " ", code(one.code), ...rest);
+  };
+  // One dead node is a finding for each of its topics.
+  const kinds = [...Map.groupBy(problemsFirst, (one) => `${one.severity} ${one.code}`).values()];
+  const lines = kinds.flatMap((alike) => (alike.length > MAX_ALIKE ? [alike] : alike.map((one) => [one])));
+  const items = lines.map(([first, ...rest]) => {
+    if (rest.length === 0) return item(first);
+    const count = rest.reduce((sum, one) => sum + 1 + one.more, 0);
+    const folded = rest.map((one) => item(one));
+    return item(
+      first,
+      h("details", {}, h("summary", {}, `and ${integer(count)} more of this kind`), h("ul.findings", {}, folded)),
+    );
   });
   items.push(...notes.map((text) => h("li.info", {}, sentence(text))));
-  const more = items.splice(MAX_FINDINGS).length;
+  const more = [...lines, ...notes].slice(MAX_FINDINGS).flat().length;
   const footer = more > 0 && h("footer", {}, `and ${more} more: see `, code("imprint cluster health"));
-  return items.length > 0 && card("Needs attention", null, h("ul.findings", {}, items), footer);
+  return items.length > 0 && card("Needs attention", null, h("ul.findings", {}, items.slice(0, MAX_FINDINGS)), footer);
 }

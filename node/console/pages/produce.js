@@ -14,6 +14,7 @@ const HASHES = new Map([
   ["topic", "The topic's partitioner"],
   ["murmur2", "murmur2 of the key, as Kafka's Java client"],
   ["crc32", "CRC32 of the key, as librdkafka"],
+  ["fnv1a", "FNV-1a of the key, as Sarama"],
   ["xxh3", "XXH3 of the key"],
   ["other", "Hand"],
 ]);
@@ -24,7 +25,7 @@ const HASHES = new Map([
  */
 export function produceAction({ session, signal }, topic) {
   return new Action(session, "Produce message", () => {
-    const texts = { key: "", value: "", headers: "", key_subject: "", value_subject: "" };
+    const texts = { key: "", value: "", headers: "", key_subject: "", value_subject: "", key_message: "", value_message: "" };
     const form = new Form({ ...texts, hash: "topic", partition: "0", tombstone: "" });
     const { values } = form;
     let [count, fitting] = [0, ""];
@@ -51,15 +52,20 @@ export function produceAction({ session, signal }, topic) {
         form.input("Encode the value's JSON with subject", "value_subject", { placeholder: "None: send the text" }),
         Boolean(values.key) && form.input("Encode the key with subject", "key_subject", { placeholder: "None: send the text" }),
       ),
+      Boolean(values.value_subject) &&
+        form.input("With Protobuf, the message to encode", "value_message", { placeholder: "The first" }),
+      Boolean(values.key && values.key_subject) &&
+        form.input("With Protobuf, the message for the key", "key_message", { placeholder: "The first" }),
       form.checkbox("Tombstone: deletes the key in a compacted topic", "tombstone"),
       form.pairs("Headers, one name=value per line", "headers", "content-type=application/json"),
     ];
     async function review() {
       await (lookup = lookup.catch(lookUp));
-      const { key, key_subject, value_subject } = values;
+      const { key, key_subject, value_subject, key_message, value_message } = values;
       const [value, headers] = [values.tombstone ? null : values.value, pairs(values.headers)];
       const place = { topic, partition: Number(values.partition), key_hash: isByHand() ? null : values.hash };
-      const message = { ...place, key, key_subject, value, value_subject, headers: Object.fromEntries(headers) };
+      const encoding = { key_subject, value_subject, key_message, value_message };
+      const message = { ...place, ...encoding, key, value, headers: Object.fromEntries(headers) };
       const plan = await post("produce", message, signal);
       const schemas = plan.schemas.flatMap((id, at) => (id === null ? [] : `${[key_subject, value_subject][at]} (id ${id})`));
       const all = facts([

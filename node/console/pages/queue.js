@@ -82,7 +82,16 @@ export function queueView(history, name) {
         partitions.search("Filter by topic"),
         partitions.view(data.partitions, empty(`The partitions are ${data.missing}`)),
       ),
-      isOrdered && card("Blocked by key order", null, blockers.view(blocking, empty("No message is blocked"))),
+      isOrdered &&
+        card(
+          "Blocked by key order",
+          data.blockers > blocking.length &&
+            h("span.muted", {}, `${blocking.length} of ${integer(data.blockers)} blocking offsets`),
+          blockers.view(
+            blocking,
+            empty(data.blocked.missing ? `Blocked messages are ${data.blocked.missing}` : "No message is blocked"),
+          ),
+        ),
     ];
   };
 }
@@ -91,6 +100,7 @@ export function queueView(history, name) {
 function settings({ settings }) {
   if (!settings) return card("Settings", null, empty("You may not see this queue's settings"));
   const { lock_ms, delivery_limit, max_in_flight, dead_letter_topic, drops_exhausted, backoff_ms, delay_ms, ordered } = settings;
+  const kept = settings.keeps_rejected ? "such messages are kept" : "exhausted messages are kept, rejected ones dropped";
   return card(
     "Settings",
     null,
@@ -101,14 +111,7 @@ function settings({ settings }) {
       ["Delay", delay_ms ? duration(delay_ms) : "None"],
       ["Order", ordered ? "By key" : "None"],
       ["In flight per partition", integer(max_in_flight)],
-      [
-        "Dead letters",
-        dead_letter_topic
-          ? link("topics", dead_letter_topic)
-          : drops_exhausted
-            ? "Dropped"
-            : "None; exhausted messages are kept, rejected ones dropped",
-      ],
+      ["Dead letters", dead_letter_topic ? link("topics", dead_letter_topic) : drops_exhausted ? "Dropped" : `None; ${kept}`],
     ]),
   );
 }

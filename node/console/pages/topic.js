@@ -26,6 +26,7 @@ import {
 } from "../widgets.js";
 import { topicClients } from "./clients.js";
 import { produceAction } from "./produce.js";
+import { tenantsCard } from "./tenants.js";
 
 /** With more partitions, the map's cells are small and have no numbers. */
 const MAX_NUMBERED = 64;
@@ -62,7 +63,7 @@ export function topicHeading(context, name, ...tab) {
     const summary = cluster.data?.topics.find((topic) => topic.name === name);
     return heading(
       name,
-      summary && !cluster.error && healthBadge(summary.health),
+      summary && !cluster.error && healthBadge(summary),
       summary && !summary.internal && produce.view(!summary.may_write && "Needs the write right"),
       navigation("Topic", tabs, at(...tab)),
     );
@@ -79,6 +80,7 @@ export function topicPage(context, name) {
   const verification = new Remote(async () => verdict(await call("verify", { name }, signal)));
   const [partitions, moves, tiers] = [partitionTable(name), moveTable(), tierTable()];
   const clients = topicClients(context, name);
+  const tenant = tenantsCard(signal, name);
   const traffic = { Produced: `bytes_in topic ${name}`, Consumed: `bytes_out topic ${name}` };
 
   /** @param {Topic} data */
@@ -94,7 +96,9 @@ export function topicPage(context, name) {
     const outcome = error ? notice("bad", sentence(error.message)) : verification.data;
     const groups = cluster.data?.lags.filter((lag) => lag.topics.includes(name)) ?? [];
     const isTiered = data.settings.tiered === "true" || rows.some((row) => row.tier?.remote_bytes);
+    const refusal = cluster.data?.topics.find((one) => one.name === name)?.refusal;
     return [
+      refusal && notice("bad", sentence(refusal)),
       data.warning && notice("warning", sentence(data.warning)),
       stats({
         Partitions: integer(rows.length),
@@ -102,6 +106,7 @@ export function topicPage(context, name) {
         Messages: figure(data.messages),
         "Size before replication": figure(data.bytes, size),
       }),
+      tenant(),
       card(
         "Replica map",
         verify,

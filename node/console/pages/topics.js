@@ -8,6 +8,7 @@ import { plural, rate, sentence, size } from "../format.js";
 import { figures, numeric, Table } from "../table.js";
 import { card, code, empty, heading, healthBadge, link, loaded, notice } from "../widgets.js";
 import { createTopicAction } from "./create-topic.js";
+import { tenantsCard } from "./tenants.js";
 
 /** @param {Context} context */
 export function topicsPage(context) {
@@ -18,7 +19,7 @@ export function topicsPage(context) {
   const table = new Table(
     [
       { title: "Name", cell: (topic) => link("topics", topic.name), sort: (topic) => topic.name },
-      { title: "Status", cell: (topic) => healthBadge(topic.health), sort: urgency },
+      { title: "Status", cell: (topic) => healthBadge(topic), sort: urgency },
       numeric("Partitions", (topic) => topic.partitions),
       numeric("Replication", (topic) => topic.replication),
       figures("Messages", (topic) => topic.stored_messages),
@@ -45,10 +46,11 @@ export function topicsPage(context) {
       card(plural(topics.length, "topic"), tools, table.view(topics, !notReady && none)),
     ];
   }
-  return () => [heading("Topics", create.view()), loaded(cluster, view)];
+  const tenants = tenantsCard(context.signal);
+  return () => [heading("Topics", create.view()), loaded(cluster, view), tenants()];
 }
 
 /** @param {TopicSummary} topic */
-function urgency({ health }) {
-  return health?.leaderless ? 0 : health?.under_replicated ? 1 : 2;
+function urgency({ health, refusal }) {
+  return refusal || health?.leaderless ? 0 : health?.under_replicated ? 1 : 2;
 }

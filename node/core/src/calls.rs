@@ -47,7 +47,7 @@ macro_rules! with_calls {
             LogService {
                 send(SendRequest) -> SendResponse { produce.send, needs [(Write, Topic(&r.topic))], writes r.batch.len() }
                 poll(PollRequest) -> PollResponse { poll_whole, needs to_poll(&r.topic, r.backup), waits millis(r.max_wait_ms) }
-                get_offsets(GetOffsetsRequest) -> GetOffsetsResponse { fetch.get_offsets, needs [(Describe, Topic(&r.topic))] }
+                get_offsets(GetOffsetsRequest) -> GetOffsetsResponse { explained_offsets, needs [(Describe, Topic(&r.topic))] }
                 send_text(SendTextRequest) -> SendResponse { place_text, needs [(Write, Topic(&r.topic))], writes r.encoded_len() }
                 poll_text(PollTextRequest) -> PollTextResponse
                     { fetch.poll_text, needs [(Read, Topic(&r.topic))], waits millis(r.max_wait_ms) }
@@ -127,7 +127,7 @@ macro_rules! with_calls {
                 fetch(FetchOffsetsRequest) -> FetchOffsetsResponse
                     { coordinator.visible_offsets, needs group_and_topics(Describe, &r.group, r.partitions.iter().map(|p| &p.topic)) }
                 list(ListGroupsRequest) -> ListGroupsResponse { coordinator.visible_groups, needs ANY_USER }
-                describe(DescribeGroupRequest) -> GroupDescription { coordinator.visible_group, needs [(Describe, Group(&r.group))] }
+                describe(DescribeGroupRequest) -> GroupDescription { explained_group, needs [(Describe, Group(&r.group))] }
                 seek(SeekGroupRequest) -> SeekGroupResponse
                     { coordinator.seek_group,
                       needs group_and_topics(Read, &r.group, r.partitions.iter().map(|p| &p.topic).chain([&r.topic])),
@@ -144,7 +144,7 @@ macro_rules! with_calls {
                     { queues.acknowledge, needs [(Read, Group(&r.group)), (Read, Topic(&r.topic))] }
                 leave(LeaveQueueRequest) -> LeaveQueueResponse
                     { queues.leave_queue, needs r.worker.iter().map(|worker| (Read, Group(&worker.group))) }
-                describe(DescribeQueueRequest) -> QueueDescription { queues.describe_queue, needs [(Describe, Group(&r.group))] }
+                describe(DescribeQueueRequest) -> QueueDescription { explained_queue, needs [(Describe, Group(&r.group))] }
                 // The change of the group's configs is audited.
                 configure(ConfigureQueueRequest) -> QueueSettings { queues.configure_queue, needs to_configure_queue(r) }
                 reset(ResetQueueRequest) -> SeekGroupResponse
@@ -152,6 +152,8 @@ macro_rules! with_calls {
                       waits LONG }
                 retry(RetryQueueRequest) -> RetryQueueResponse
                     { queues.retry_queue, needs group_and_topics(Read, &r.group, [&r.topic].into_iter()), audit whole(r) }
+                accept_loss(AcceptLossRequest) -> AcceptLossResponse
+                    { queues.accept_loss, needs group_and_topics(Read, &r.group, [&r.topic].into_iter()), audit whole(r) }
             }
 
             TransactionService {

@@ -12,14 +12,14 @@ use imprint_node_base::{
     access::{Principal, Resource, Right, rights::kind_name},
     config::{Settings, keys},
     failure::{Failure, Subreason},
-    version::KEPT_JOBS,
+    version::{COUNTED_JOBS, KEPT_JOBS},
 };
 use imprint_node_state::controller::{
     ControllerState,
     configs::{
         ChangeConfigs, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DELIVERY_LIMIT, Definition, GROUP,
         HEARTBEAT_INTERVAL, ISOLATION_LEVEL, LOCK_DURATION, MAX_IN_FLIGHT, RENEW, SESSION_TIMEOUT,
-        SHARE_BACKOFF, SHARE_EXHAUSTED, SHARE_HEARTBEAT_INTERVAL, SHARE_ORDER,
+        SHARE_BACKOFF, SHARE_DELAY, SHARE_EXHAUSTED, SHARE_HEARTBEAT_INTERVAL, SHARE_ORDER,
         SHARE_SESSION_TIMEOUT, SHARE_START, SHARE_TOPICS, ShareStart, is_key_order, items,
     },
 };
@@ -54,6 +54,9 @@ pub(crate) struct ShareConfigs {
     pub default_backoff_ms: &'static [u32],
     /// Whether an exhausted message is kept if it gets no dead letter.
     pub keeps_exhausted: bool,
+    /// Logical version 10 is in force.
+    pub counts_jobs: bool,
+    pub delay: Duration,
 }
 
 /// One group's own configs, and the node's defaults for the others.
@@ -174,6 +177,8 @@ impl ShareConfigs {
                 None if may_keep => DEFAULT_BACKOFF_MS,
                 _ => &[],
             },
+            counts_jobs: state.versions.is_on(COUNTED_JOBS),
+            delay: configs.duration(&SHARE_DELAY),
             session_timeout,
             heartbeat_interval,
             lock_duration: configs.duration(&LOCK_DURATION),

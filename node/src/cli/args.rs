@@ -304,6 +304,8 @@ pub enum KeyHash {
     Murmur2,
     /// The default of librdkafka and kcat
     Crc32,
+    /// The default of Sarama
+    Fnv1a,
 }
 
 /// What `produce` reads.

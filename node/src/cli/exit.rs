@@ -106,7 +106,9 @@ pub enum CliError {
     /// A queue lost messages while `consume --exit-at-end` worked on it.
     #[error("{0} message(s) were dropped at the delivery limit; `{1}` keeps such messages")]
     Dropped(u64, String),
-    #[error("{0} message(s) are kept after too many failed deliveries; `{1}` delivers them again")]
+    #[error(
+        "{0} message(s) are kept after too many failed deliveries or a rejection; `{1}` delivers them again"
+    )]
     Kept(u64, String),
     /// Messages were removed before `consume` got to them.
     #[error("{0}")]

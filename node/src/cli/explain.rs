@@ -121,6 +121,7 @@ pub(super) fn facts_of(code: finding::Code) -> Vec<(&'static str, String)> {
             ),
         ],
         Kind::Notice => vec![("severity", "warning".to_owned())],
+        Kind::Standstill => vec![("what to do", code.remedy().to_owned())],
         Kind::Switch(_) => vec![("can stop", stopped_steps(code))],
     }
 }

@@ -35,6 +35,7 @@ pub struct Decoder<'a> {
     splits_at_newline: bool,
     /// Empty payloads are tombstones.
     tombstones: bool,
+    has_default_key: bool,
     /// Set until the one warning about carriage returns is given.
     warn_of_cr: bool,
     timestamps: Timestamps,
@@ -62,6 +63,11 @@ impl<'a> Decoder<'a> {
                 "--tombstones cannot be used with --input json, where a null payload is a tombstone",
             );
         }
+        if args.tombstones && syntax == Syntax::Payload && args.key.is_none() {
+            return usage(
+                "--tombstones needs keys: pass -K, and write each line as KEY followed by that delimiter",
+            );
+        }
         let timestamps = match (args.keep_timestamps, syntax) {
             (false, _) => Timestamps::Ignore,
             (true, Syntax::Json) => Timestamps::Keep,
@@ -70,6 +76,7 @@ impl<'a> Decoder<'a> {
         Ok(Self {
             timestamps,
             tombstones: args.tombstones,
+            has_default_key: args.key.is_some(),
             warn_of_time: true,
             syntax,
             splits_at_newline: args.delimiter.0.ends_with(b"\n"),
@@ -134,8 +141,13 @@ impl<'a> Decoder<'a> {
             }
             Syntax::Keyed(delimiter) => match memchr::memmem::find(text, delimiter) {
                 Some(at) => {
-                    let key = (at > 0).then(|| &text[..at]);
-                    Ok(self.message(key, &text[at + delimiter.len()..]))
+                    match self.message((at > 0).then(|| &text[..at]), &text[at + delimiter.len()..])
+                    {
+                        Line::Tombstone { key: None } if !self.has_default_key => {
+                            Err(invalid("a tombstone needs a key"))
+                        }
+                        line => Ok(line),
+                    }
                 }
                 None if is_blank() => Ok(Line::Blank),
                 None => Err(invalid(&format!(

@@ -17,7 +17,7 @@ use base64::engine::general_purpose::STANDARD;
 use imprint_client::{HeaderValue, KEY_HEADER, UserHeader};
 use imprint_node_base::support::scalars::{scalar_bytes, scalar_text};
 use imprint_proto::batch::HeaderKind;
-use imprint_proto::kafka::{EXTRA_HEADER, ExtraBuilder};
+use imprint_proto::kafka::{EXTRA_HEADER, ExtraBuilder, displaced_headers};
 use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
 use source::{Fields, Item};
@@ -40,6 +40,8 @@ pub struct JsonMessage<'a> {
     pub origin_timestamp_us: Option<u64>,
     /// A field with a time that was ignored, unless it only says when `consume` found the message stored.
     pub ignored_time: Option<&'static str>,
+    /// Whether `consume --decode` has decoded the key, and the payload.
+    pub was_decoded: [bool; 2],
     headers: Vec<Header<'a>>,
 }
 
@@ -97,6 +99,7 @@ impl<'a> JsonMessage<'a> {
         Ok(JsonMessage {
             key: key.filter(|key| !key.is_empty()),
             payload,
+            was_decoded: ["key", name].map(|name| fields.get(name, "_schema_id").is_some()),
             origin_timestamp_us,
             ignored_time,
             headers,
@@ -109,6 +112,7 @@ impl<'a> JsonMessage<'a> {
             payload: owned(self.payload),
             origin_timestamp_us: self.origin_timestamp_us,
             ignored_time: self.ignored_time,
+            was_decoded: self.was_decoded,
             headers: self.headers.into_iter().map(Header::into_owned).collect(),
         }
     }
@@ -157,6 +161,24 @@ fn arrange(
         .iter()
         .position(|header| *header.key == *KEY_HEADER.as_bytes());
     let key = key.and_then(|at| headers.remove(at).value);
+    // It also lists the null and empty headers beside the extra that holds them.
+    let held = headers
+        .iter()
+        .find(|header| header.is_extra())
+        .map(|header| displaced_headers(header.value.as_deref().unwrap_or_default()));
+    let unfit = headers
+        .iter()
+        .filter(|header| !header.fits_frame())
+        .map(|header| (&*header.key, header.value.as_deref()));
+    if extra.is_empty()
+        && held.as_ref().is_some_and(|held| {
+            held.iter()
+                .map(|one| (&*one.name, one.value.as_deref()))
+                .eq(unfit)
+        })
+    {
+        headers.retain(Header::fits_frame);
+    }
     let visible = headers.iter().filter(|header| !header.is_extra());
     for (position, header) in visible
         .enumerate()
@@ -351,7 +373,7 @@ mod tests {
                     value: &bytes,
                 };
                 let mut text = Vec::new();
-                render::write_header(&mut text, view).unwrap();
+                render::write_header(&mut text, view, false).unwrap();
                 let text = String::from_utf8(text).unwrap();
                 let value: Value = serde_json::from_str(&text).unwrap();
                 assert_eq!(text, value.to_string(), "the order of the fields");

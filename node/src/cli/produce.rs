@@ -135,6 +135,7 @@ fn partitioner(args: &ProduceArgs) -> Partitioner {
         Some(KeyHash::Xxh3) => Partitioner::Xxh3,
         Some(KeyHash::Murmur2) => Partitioner::Murmur2,
         Some(KeyHash::Crc32) => Partitioner::Crc32,
+        Some(KeyHash::Fnv1a) => Partitioner::Fnv1a,
     }
 }
 
@@ -165,7 +166,7 @@ async fn check_compacted(context: &Context, topic: &str) -> Result<(), CliError>
 }
 
 /// Refuses to write values or tombstones that would miss the stored ones, because other producers ignore the topic's partitioner.
-/// Where nothing is superseded, it warns.
+/// It only warns where nothing is superseded, and most keys are where it would put them or fit no hash.
 async fn check_recent_keys(
     context: &Context,
     args: &ProduceArgs,
@@ -189,7 +190,7 @@ async fn check_recent_keys(
         Err(error) if error.is_transient() => return Err(error.into()),
         Err(_) => return Ok(()),
     };
-    let Some(recent) = hashes.into_iter().find(|hash| hash != own) else {
+    let Some((rank, recent)) = hashes.into_iter().enumerate().find(|(_, hash)| hash != own) else {
         return Ok(());
     };
     // Keys also fit no hash after partitions were added, which was accepted then.
@@ -197,7 +198,7 @@ async fn check_recent_keys(
         None => ("--partition".to_owned(), args.tombstones),
         Some(_) => (
             format!("--partitioner {recent}"),
-            is_compacted(context, topic).await? != Some(false),
+            rank == 0 || is_compacted(context, topic).await? != Some(false),
         ),
     };
     let problem = format!(
@@ -325,7 +326,7 @@ async fn pump(
     splitter: &mut Splitter,
     Conversion {
         mut decoder,
-        encoder,
+        mut encoder,
     }: Conversion<'_>,
     sent: &mut Sent,
 ) -> Result<(), CliError> {
@@ -351,7 +352,14 @@ async fn pump(
             .next_message()
             .map_err(|error| CliError::Usage(error.to_string()))?
         {
-            send_line(producer, decoder.decode(line)?, &encoder, common, sent).await?;
+            send_line(
+                (producer, &args.topic),
+                decoder.decode(line)?,
+                &mut encoder,
+                common,
+                sent,
+            )
+            .await?;
         }
         if let Some(error) = producer.first_failure() {
             return Err(error.into());
@@ -360,16 +368,23 @@ async fn pump(
         progress.set_position(sent.bytes);
     }
     if let Some(line) = splitter.rest() {
-        send_line(producer, decoder.decode(line)?, &encoder, common, sent).await?;
+        send_line(
+            (producer, &args.topic),
+            decoder.decode(line)?,
+            &mut encoder,
+            common,
+            sent,
+        )
+        .await?;
     }
     Ok(())
 }
 
 /// Sends a line's message. `common` has the partition, default key and extra headers from the flags.
 async fn send_line(
-    producer: &Producer,
+    (producer, topic): (&Producer, &str),
     line: Line<'_>,
-    encoder: &Encoder,
+    encoder: &mut Encoder,
     common: NewMessage<'_>,
     sent: &mut Sent,
 ) -> Result<(), CliError> {
@@ -383,6 +398,7 @@ async fn send_line(
             (*key, &[][..], &all_headers[..])
         }
         Line::Json(json) => {
+            encoder.check_decoded(topic, json.was_decoded).await?;
             time = json.origin_timestamp_us;
             all_headers = json
                 .headers()

@@ -200,6 +200,11 @@ fn introduction(code: Code) -> &'static str {
              by its flag, by your answer on a terminal, or by `--ignore CODE`. Kafka's calls cannot pass a flag."
         }
         Kind::Notice => "## Warnings of a change\n\nThe change goes on.",
+        Kind::Standstill => {
+            "## A reader that stands still\n\n\
+             `imprint group describe` and the console show these. They also show `messages-removed`, `queue-blocked`, `jobs-kept` and\n\
+             `dead-letters-stuck`, which health has too."
+        }
         Kind::Switch(_) => {
             "## A switch\n\n\
              `imprint mirror status`, and `--dry-run` of `move-group`, `promote` and `failover`, list [what a switch would lose](../mirroring.md#verify-and-promote),\n\

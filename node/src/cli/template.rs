@@ -6,6 +6,7 @@ use super::output::write_data;
 use super::time::format_micros;
 use super::units::unescape;
 use imprint_client::Record;
+use imprint_proto::kafka::{EXTRA_HEADER, visit_headers};
 use std::io::{self, Write};
 
 /// One part of a template.
@@ -85,15 +86,20 @@ impl Template {
 }
 
 fn write_headers(out: &mut impl Write, record: &Record<'_>) -> io::Result<()> {
-    for (number, (key, value)) in record.headers().enumerate() {
-        if number > 0 {
-            out.write_all(b",")?;
-        }
-        write_data(out, key)?;
-        out.write_all(b"=")?;
-        write_data(out, value)?;
-    }
-    Ok(())
+    let mut before: &[u8] = b"";
+    visit_headers(
+        || record.typed_headers(),
+        |header, is_null| {
+            if header.key == EXTRA_HEADER.as_bytes() {
+                return Ok(());
+            }
+            out.write_all(std::mem::replace(&mut before, b","))?;
+            write_data(out, header.key)?;
+            out.write_all(b"=")?;
+            // As kcat has it.
+            write_data(out, if is_null { b"NULL" } else { header.value })
+        },
+    )
 }
 
 fn push_text(pieces: &mut Vec<Piece>, text: &[u8]) {

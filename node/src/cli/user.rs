@@ -234,17 +234,23 @@ async fn list(context: &Context) -> Result<(), CliError> {
             "tokens": user.tokens.len(),
             "write_bytes_per_second": limit(user.write_bytes_per_second),
             "read_bytes_per_second": limit(user.read_bytes_per_second),
+            "write_quota_in_force": limit(user.write_quota_in_force.max(user.write_bytes_per_second)),
+            "read_quota_in_force": limit(user.read_quota_in_force.max(user.read_bytes_per_second)),
         })
     });
-    let shown = |quota| limit(quota).map_or("-".to_owned(), |bytes| format_size(bytes) + "/s");
+    let shown = |own, in_force| match (own, in_force) {
+        (0, 0) => "-".to_owned(),
+        (0, default) => format_size(default) + "/s (default)",
+        (own, _) => format_size(own) + "/s",
+    };
     output::document(context.format, &values.collect(), || {
         table! {
             for user in &users,
             "USER" => user.name,
             "PASSWORD" => yes_no(user.has_password),
             "TOKENS" => user.tokens.len(),
-            "WRITE-QUOTA" => shown(user.write_bytes_per_second),
-            "READ-QUOTA" => shown(user.read_bytes_per_second),
+            "WRITE-QUOTA" => shown(user.write_bytes_per_second, user.write_quota_in_force),
+            "READ-QUOTA" => shown(user.read_bytes_per_second, user.read_quota_in_force),
         }
     })
 }

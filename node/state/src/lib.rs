@@ -10,6 +10,7 @@ pub mod cluster_time;
 pub mod compaction;
 pub mod consumer_groups;
 pub mod disk_space;
+pub mod progress;
 pub mod queues;
 mod replay;
 pub mod replicated;

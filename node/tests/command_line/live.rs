@@ -7,6 +7,7 @@ mod cluster_file;
 mod consuming;
 mod erase;
 mod exec;
+mod figures;
 mod habits;
 mod json_input;
 mod keys;
@@ -17,6 +18,7 @@ mod process;
 mod questions;
 mod queues;
 mod quotas;
+mod readers;
 mod safeguards;
 mod signals;
 mod suggestions;
@@ -122,6 +124,25 @@ impl Live {
 
     fn json(&self, line: &str) -> Value {
         serde_json::from_str(&self.ok(&format!("{line} -o JSON"))).unwrap()
+    }
+
+    fn client(&self) -> imprint_client::Client {
+        let _runtime = self.runtime.enter();
+        imprint_client::Client::connect(&Vec::from_iter(self.server.split(',')), Default::default())
+            .unwrap()
+    }
+
+    /// Repeats a command, whatever its exit status, until its stdout has the text.
+    #[track_caller]
+    fn until_says(&self, line: &str, text: &str) -> String {
+        let said = || String::from_utf8(self.run(line, "").stdout).unwrap();
+        imprint_corpus::eventually!(
+            blocking,
+            within = Duration::from_secs(40),
+            text,
+            said(),
+            |found| found.contains(text)
+        )
     }
 
     fn sorted(&self, line: &str) -> Vec<String> {

@@ -378,6 +378,7 @@ async fn cluster_end(ports: &[Ports]) -> Vec<u64> {
                 topic: "orders".into(),
                 partitions: vec![0],
                 at_node: Some(node),
+                with_transactions: false,
             };
             let offsets = log(ports[0])
                 .await

@@ -321,6 +321,7 @@ fn only_the_listed_files_extend_core() {
         "front/keys.rs",
         "front/mod.rs",
         "front/partitions.rs",
+        "front/readers.rs",
         "front/rights.rs",
         "front/streams.rs",
         "front/topics.rs",

@@ -3,7 +3,7 @@
 //! A first walk reads only the records' lengths and timestamps, to find the batch's origin and size. The second copies each value
 //! to its final place and hashes it there.
 
-use super::extra::{EXTRA_HEADER, KafkaExtra};
+use super::extra::{EXTRA_HEADER, KafkaExtra, RESERVED_PREFIX};
 use super::wire::{Reader, put_nullable, put_varint, varint_len};
 use super::{
     CODEC, CONTROL, CRC_COVERS, KEY_HEADER, LENGTH_COVERS, MAGIC, MAX_REPORTED_RECORDS, RECORDS_AT,
@@ -19,8 +19,6 @@ use crate::{envelope, limits::BatchLimits};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Header names that could pose as a key, a producer or an extra.
-const RESERVED_PREFIX: &[u8] = b"imprint.";
 /// Enough for the producer header and a small extra.
 const FIRST_FRAME_RESERVE: usize = 128;
 

@@ -23,7 +23,10 @@ mod stream;
 mod verbatim;
 mod wire;
 
-pub use extra::{EXTRA_HEADER, ExtraBuilder, is_tombstone};
+pub use extra::{
+    DisplacedHeader, EXTRA_HEADER, ExtraBuilder, displaced_headers, is_tombstone, producer_time_us,
+    visit_headers,
+};
 pub use fetched::{FetchedBatch, FetchedLimits, FetchedRecord, fetched_batches};
 pub(crate) use import::Record;
 pub use import::{ImportOptions, RecordBatch};

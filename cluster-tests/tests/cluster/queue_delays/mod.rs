@@ -239,7 +239,7 @@ async fn retention_is_warned_of_and_counted_without_a_worker() {
         0,
         "close to the topic's retention_bytes",
     );
-    set("retention_ms=1h");
+    set("retention_ms=1h --ignore outlasts-retention");
     wait_says(&cluster, "cluster health", "shorter than the queue's delay").await;
     configure(&cluster, "--delay 0");
     // Only a change of the setting runs a check, so the messages stay beyond this time.
@@ -247,5 +247,10 @@ async fn retention_is_warned_of_and_counted_without_a_worker() {
     wait_says(&cluster, describe, "close to the topic's retention_ms").await;
     set("retention_ms=1ms");
     delays::wait_metric(&cluster, "trimmed_total", 100).await;
-    assert!(!ok(&cluster, "cluster health").contains(NAME));
+    wait_says(&cluster, "cluster health", "removed 100 unfinished").await;
+    ok(&cluster, &format!("group accept-loss {NAME}"));
+    eventually!("health is quiet", ok(&cluster, "cluster health"), |said| {
+        !said.contains(NAME)
+    })
+    .await;
 }

@@ -44,7 +44,8 @@ async fn descriptions_and_metrics_name_the_blocking_offset_and_no_key() {
     assert_eq!(queue["settings"]["order"], "key");
     assert_eq!(queue["settings"]["max_in_flight"], 10_000);
     assert_eq!(queue["partitions"][0]["ordered"], true);
-    assert_eq!(queue["problems"], json!([]));
+    let cause = "2 message(s) of ordered/0 are blocked behind offset 0, which waits for a retry";
+    assert_eq!(queue["problems"], json!([cause]));
     let text = ok(&cluster, describe);
     let words = Vec::from_iter(text.split_whitespace()).join(" ");
     for expected in ["blocked 2", "order key", "WHICH IS ordered 0 2 0 waiting"] {

@@ -140,6 +140,18 @@ impl Users {
             .unwrap_or_default()
     }
 
+    /// What limits a user: their own quota, or that of their certificate's subject, or the default one.
+    pub fn quota_in_force(&self, name: &str, subject: Option<&str>) -> Quota {
+        let all = [Some(name), subject, Some(DEFAULT_USER)]
+            .into_iter()
+            .flatten()
+            .map(|name| self.quota(name));
+        let first = |known: u64, next: u64| if known > 0 { known } else { next };
+        all.fold((0, 0), |known, next| {
+            (first(known.0, next.0), first(known.1, next.1))
+        })
+    }
+
     pub fn set_quota(&mut self, name: &str, quota: Quota) {
         match self.by_name.get_mut(name) {
             Some(user) => (user.write_quota, user.read_quota) = quota,

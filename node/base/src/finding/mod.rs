@@ -34,6 +34,8 @@ pub enum Kind {
     },
     /// A change goes on, and says so.
     Notice,
+    /// Why a consumer group or a queue stands still.
+    Standstill,
     /// With the steps that it can stop.
     Switch(&'static [(SwitchStep, Flag)]),
 }
@@ -50,6 +52,7 @@ impl Code {
             Kind::Health(severity, party) => (severity, party),
             Kind::Risk { .. } => (Severity::Risk, Party::Cluster),
             Kind::Notice => (Severity::Warning, Party::Cluster),
+            Kind::Standstill => (Severity::Warning, Party::Client),
             Kind::Switch(_) => (Severity::Problem, Party::Cluster),
         };
         let found = Finding {

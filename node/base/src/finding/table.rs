@@ -138,7 +138,7 @@ codes! {
         "A replica lacks a history file, or has trouble with its history.",
         "Start all nodes. If none has the file, restore it with `imprint log repair --from`, or see `imprint topic give-up`.";
     JobsKept = "jobs-kept", CLIENT_WARNING,
-        "A queue keeps messages that have failed too often.",
+        "A queue keeps messages that were rejected, or have failed too often.",
         "Fix what made them fail, and run `imprint group retry`.";
     KeysMixed = "keys-mixed", CLIENT_WARNING,
         "A topic's keys arrive by two partitioners.",
@@ -158,6 +158,9 @@ codes! {
     LoginsDiffer = "logins-differ", PROBLEM,
         "One node requires logins, and another serves anyone.",
         "Set `auth.required` for the cluster.";
+    MessagesRemoved = "messages-removed", CLIENT_WARNING,
+        "Retention or a trim has removed messages that a queue had not finished, so Imprint's workers stop. A consumer group has this only in its description.",
+        "Raise the retention, and run `imprint group accept-loss`.";
     NameTaken = "name-taken", WARNING,
         "A link does not copy a topic, since its name exists here.",
         "`imprint mirror status` lists them. Delete the topic here, or exclude it from the link.";
@@ -303,6 +306,9 @@ codes! {
         "pass --ignore opens-copy, or first deny them the copy with `imprint acl deny`";
     OpensData = "opens-data", kafka_goes_on("`acl unbind`"),
         "A denial goes, so that someone can read or change what exists.";
+    OutlastsRetention = "outlasts-retention", kafka_refused(""),
+        "A queue's delay is as long as its topic's retention, so every message expires before it is due.",
+        "lower the delay or raise the retention, or pass --ignore outlasts-retention";
     RepeatsMessages = "repeats-messages", kafka_goes_on("`group seek`, `group reset`"),
         "A consumer group or a queue gets finished messages again.";
     ResetsSettings = "resets-settings", kafka_goes_on("`--prune --yes`"),
@@ -325,6 +331,16 @@ codes! {
         "A queue is deleted, and its dead-letter topic keeps it listed.";
     StillGranted = "still-granted", Kind::Notice,
         "A right is revoked, and another one still gives that access.";
+
+    HeldByTransaction = "held-by-transaction", Kind::Standstill,
+        "A reader has come to an open transaction, which holds back all later messages.",
+        "Wait for its producer or its timeout, or run `imprint transaction abort`.";
+    HeldByWorker = "held-by-worker", Kind::Standstill,
+        "A worker has held a message for over 10 s, while others wait.",
+        "If the worker hangs, stop it. Otherwise add workers.";
+    NoReadRight = "no-read-right", Kind::Standstill,
+        "None of the users who may use a group may read a topic in which it lags.",
+        "Give its user `read` on the topic with `imprint acl grant`.";
 
     AbortedTransaction = "aborted-transaction", switch!(Promote: AcceptAborted),
         "The source has aborted a transaction that a promotion waited for. Its records are on neither side.";

@@ -7,6 +7,7 @@ pub mod escape;
 pub mod fan_out;
 pub mod figure;
 pub mod http_client;
+pub mod instant;
 pub mod list;
 pub mod pattern;
 pub mod private_file;

@@ -160,6 +160,12 @@ features! {
     JUDGED_COMMANDS = "judged-commands", 10, always, "two changes at the same time cannot together do what neither was allowed to";
     /// The controller keeps a digest of each erased key, by which leaders rewrite the files that have it.
     LASTING_ERASURE = "lasting-erasure", 10, always, "a key can be erased from any topic, and no restore or mirror brings it back";
+    /// A queue keeps rejected messages, counts the kept ones that its log removes, and notes where the topics that it is given start.
+    COUNTED_JOBS = "counted-jobs", 10, always, "a queue keeps rejected messages, and counts removed ones also if they were kept or no worker has begun";
+    /// A topic's partitioner can be Sarama's.
+    FNV_PARTITIONER = "fnv-partitioner", 10, always, "a topic's partitioner can be fnv1a";
+    /// A group records the address of a native member.
+    MEMBER_HOSTS = "member-hosts", 10, always, "a native consumer or worker is listed with its address";
 }
 
 /// The feature of that name.

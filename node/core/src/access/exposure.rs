@@ -13,6 +13,7 @@ use imprint_node_base::{
     request::CallContext,
     support::btree,
 };
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 /// Of one search. Beyond that, someone may gain.
@@ -32,6 +33,61 @@ fn host_of(binding: &Binding) -> Option<IpAddr> {
 }
 
 impl Access {
+    fn policy_at<'a>(&self, users: &'a Users, user: &'a str, host: Option<IpAddr>) -> Policy<'a> {
+        let who = Requester {
+            user,
+            subject: None,
+            host,
+            is_outsider: self.is_outsider(user, users),
+        };
+        Policy {
+            users,
+            who,
+            open: !self.is_required(),
+        }
+    }
+
+    /// The topics that none of a group's users may read, if it has any. Administrators of the whole cluster do not count.
+    pub(crate) fn unreadable_topics(
+        &self,
+        users: &Users,
+        group: &str,
+        topics: BTreeSet<&String>,
+    ) -> Vec<String> {
+        // Nobody can list the users of a provider.
+        if topics.is_empty() || !self.is_required() || self.oidc.is_some() {
+            return Vec::new();
+        }
+        let hosts = btree::set(users.bindings.sorted.iter().map(host_of).chain([None]));
+        let may = |user: &str, right, resource: Resource<'_>| {
+            hosts.iter().any(|&host| {
+                self.policy_at(users, user, host).verdict(right, resource) == Verdict::Allowed
+            })
+        };
+        let names = users.by_name.keys().chain(&users.bindings.subjects);
+        if names.clone().count() * hosts.len() > MAX_PROBES {
+            return Vec::new();
+        }
+        let own = Vec::from_iter(names.filter(|name| {
+            !self.is_superuser(name)
+                && may(name, Right::Read, Resource::Group(group))
+                && !may(name, Right::Admin, Resource::Everything)
+        }));
+        let is_unreadable = |topic: &&String| {
+            !own.is_empty()
+                && !own
+                    .iter()
+                    .any(|name| may(name, Right::Read, Resource::Topic(topic)))
+        };
+        let affordable = MAX_PROBES / (own.len() * hosts.len()).max(1);
+        topics
+            .into_iter()
+            .take(affordable)
+            .filter(is_unreadable)
+            .cloned()
+            .collect()
+    }
+
     /// Who is allowed a probe afterwards, and had at most `lacked` before. Names a user only to a caller who may list them.
     /// With a `denial`, only those whom it names count.
     pub(crate) fn first_gainer<'p, 'a>(
@@ -78,13 +134,8 @@ impl Access {
                 };
                 left = fewer;
                 let verdict = |users: &Users, resource| {
-                    let who = Requester {
-                        user,
-                        subject: None,
-                        host,
-                        is_outsider: self.is_outsider(user, users),
-                    };
-                    Policy { users, who, open }.verdict(probe.right, resource)
+                    self.policy_at(users, user, host)
+                        .verdict(probe.right, resource)
                 };
                 if verdict(after, probe.after) == Verdict::Allowed
                     && lacked.contains(&verdict(before, probe.before))

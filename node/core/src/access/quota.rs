@@ -4,7 +4,7 @@ use super::{Access, RECHECK_EVERY};
 use imprint_node_base::{
     access::{
         rate::{Bucket, Rate},
-        users::{DEFAULT_USER, MAX_USERS},
+        users::MAX_USERS,
     },
     clients::Event,
     failure::{Failure, Subreason},
@@ -31,15 +31,12 @@ impl Access {
     /// The caller's quota in bytes per second, if there is one.
     pub fn quota(&self, context: &CallContext, direction: Direction) -> Option<u64> {
         let (who, users) = (self.client(context)?.requester(), self.users());
-        let names = [who.user]
-            .into_iter()
-            .chain(who.subject)
-            .chain([DEFAULT_USER]);
-        let mut quotas = names.map(|name| match direction {
-            Direction::Write => users.quota(name).0,
-            Direction::Read => users.quota(name).1,
-        });
-        quotas.find(|quota| *quota > 0)
+        let (write, read) = users.quota_in_force(who.user, who.subject);
+        let quota = match direction {
+            Direction::Write => write,
+            Direction::Read => read,
+        };
+        (quota > 0).then_some(quota)
     }
 
     /// How long the caller stays over the quota; `None` if it is within it.

@@ -58,6 +58,7 @@ impl Admin {
             if let Some(warning) = redundancy::warning(&topic.name, topic.replication) {
                 tracing::warn!("{warning}");
             }
+            Box::pin(self.queues.expect_workers_of(&topic.name, context)).await;
         }
         Ok(Arc::new(topic))
     }

@@ -95,7 +95,10 @@ impl Admin {
         for risk in context.verdict().risks().filter(|_| !dry_run) {
             tracing::warn!("{}", risk.text);
         }
-        let topic = envelope::decode(reply).map_err(Failure::outcome_unknown)?;
+        let topic: TopicRecord = envelope::decode(reply).map_err(Failure::outcome_unknown)?;
+        if !dry_run {
+            Box::pin(self.queues.expect_workers_of(&topic.name, context)).await;
+        }
         Ok((topic, previous_total))
     }
 }

@@ -16,7 +16,7 @@ mod skips;
 mod unbounds;
 
 pub(crate) use resolve::Resolve;
-pub(crate) use skips::readers;
+pub(crate) use skips::{readers, readers_below};
 
 use crate::{Core, control::Judge, difference::Difference};
 use async_trait::async_trait;

@@ -4,7 +4,7 @@ use super::Case;
 use crate::{
     access::Probe,
     difference::{dead_letter_topic, queue_configs},
-    queues::{QueueDetail, waits::named_topics},
+    queues::QueueDetail,
 };
 use imprint_node_base::{
     access::{
@@ -138,9 +138,10 @@ async fn of_dead_letters(case: &Case<'_>, queue: &str) -> Vec<Finding> {
     else {
         return Vec::new();
     };
-    let named = |state| {
+    let named = |state: &ControllerState| {
         btree::set(
-            named_topics(state)
+            state
+                .named_topics()
                 .filter(|(group, _)| *group == queue)
                 .map(|(_, topic)| topic.to_owned()),
         )

@@ -195,8 +195,16 @@ impl Control {
     ) -> Result<Answer, Failure> {
         let propose = |command| self.propose_until_known(command, context).boxed();
         let answer = match command {
-            // A new topic holds nothing to lose or expose.
-            Command::CreateTopic(_) => propose(command.encode()).await?,
+            // A new topic holds nothing to lose or expose, unless a queue waits for it.
+            Command::CreateTopic(create)
+                if !self
+                    .node
+                    .controller()
+                    .named_topics()
+                    .any(|(_, topic)| topic == create.name) =>
+            {
+                propose(command.encode()).await?
+            }
             _ => self.submit(command.encode(), &propose, context).await?,
         };
         Answer::decode(answer).map_err(Failure::outcome_unknown)

@@ -3,7 +3,7 @@
 use super::{Coordinator, leader::GroupCoordinator, members::named, no_group};
 use crate::{
     fetch::at_offset,
-    routing::{lookup::Found, query::ask_each},
+    routing::{lookup::Found, position::lasting_transaction, query::ask_each},
 };
 use imprint_node_base::{
     access::{Resource, Right},
@@ -14,6 +14,7 @@ use imprint_node_base::{
 use imprint_node_state::{
     consumer_groups::{Command, DeleteGroup, Group, Protocol, Slot},
     forward::ops::PlaceState,
+    progress::Progress,
 };
 use imprint_proto::paging::fold_pages;
 use imprint_proto::v1::{self, position::At};
@@ -33,11 +34,6 @@ pub(super) fn token_after(group: &str) -> String {
         "" => "\0".repeat(256),
         name => name.to_owned(),
     }
-}
-
-/// The offsets between a consumer group's committed offset and the high watermark.
-fn lag(next_offset: Option<u64>, start: u64, commit: u64) -> u64 {
-    commit.saturating_sub(next_offset.unwrap_or(start).max(start))
 }
 
 fn age_ms(stamp_us: Option<u64>, now_us: u64) -> u64 {
@@ -242,7 +238,14 @@ impl Coordinator {
             partition.end_offset = commit;
             partition.lacks_position &= start < commit;
             if !partition.lacks_position {
-                partition.lag_messages = Some(lag(partition.next_offset, start, commit));
+                let progress = Progress::From(partition.next_offset.unwrap_or(start));
+                partition.lag_messages = Some(progress.needs(start..commit));
+                partition.removed_unread = if place.is_past_markers {
+                    0
+                } else {
+                    progress.needs(0..start)
+                };
+                partition.open_transaction = lasting_transaction(&place, self.clock.now_micros());
                 partition.lag_ms = Some(age_ms(stamp_us, self.clock.now_micros()));
             }
         } else {

@@ -5,6 +5,7 @@ use super::{
     leader::{GroupCoordinator, refused},
 };
 use crate::routing::query::questions;
+use imprint_node_base::{access::Principal, version::MEMBER_HOSTS};
 use imprint_node_base::{
     failure::{Failure, Reason},
     request::CallContext,
@@ -43,6 +44,15 @@ pub(super) fn named(name: &str, topic: &Topic, partition: u32) -> v1::TopicParti
 }
 
 impl Coordinator {
+    /// The caller's address, in the form of Kafka's DescribeGroups.
+    pub(super) fn host_of(&self, context: &CallContext) -> String {
+        let address = context.principal().and_then(Principal::address);
+        let address = address.filter(|_| self.node.controller().versions.is_on(MEMBER_HOSTS));
+        address.map_or(String::new(), |address| {
+            format!("/{}", address.ip().to_canonical())
+        })
+    }
+
     pub(super) async fn join_here(
         &self,
         coordinator: &GroupCoordinator,
@@ -64,6 +74,7 @@ impl Coordinator {
             member_id: request.member_id.clone(),
             static_name: request.static_name,
             client: request.client,
+            host: request.host,
             topics: topics.into_values().collect(),
         });
         coordinator.propose(&command, context.deadline).await?;

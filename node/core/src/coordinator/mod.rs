@@ -112,10 +112,11 @@ impl Coordinator {
     /// Adds a member to a consumer group, or lets a known member rejoin.
     pub async fn join_group(
         &self,
-        request: v1::JoinGroupRequest,
+        mut request: v1::JoinGroupRequest,
         context: &CallContext,
     ) -> Result<v1::GroupAssignment, Failure> {
         check::join(&request)?;
+        request.host = self.host_of(context);
         self.check_not_copying(&request.group, request.topics.iter(), context)
             .await?;
         let place = self.group_place_or_make(&request.group, context).await?;

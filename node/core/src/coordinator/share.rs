@@ -50,6 +50,7 @@ impl Coordinator {
             group: worker.group.clone(),
             member_id: worker.member_id,
             client: worker.client,
+            host: self.host_of(context),
             topics: worker.topics.into_iter().collect(),
             ..v1::JoinGroupRequest::default()
         };
@@ -125,6 +126,7 @@ impl Coordinator {
             member_id: request.member_id,
             epoch: JOIN,
             client_id: request.client,
+            client_host: request.host,
             topics: Some(request.topics.into_iter().collect()),
             ..ConsumerHeartbeat::default()
         };

@@ -23,8 +23,13 @@ pub(super) struct KeySample {
 }
 
 /// The hashes, those that win among equals last.
-fn hashes() -> [Partitioner; 3] {
-    [Partitioner::Xxh3, Partitioner::Crc32, Partitioner::Murmur2]
+fn hashes() -> [Partitioner; 4] {
+    [
+        Partitioner::Fnv1a,
+        Partitioner::Xxh3,
+        Partitioner::Crc32,
+        Partitioner::Murmur2,
+    ]
 }
 
 impl KeySample {
@@ -69,7 +74,7 @@ impl KeySample {
     }
 
     /// By Chernoff's bound on the chance of so many fits.
-    fn shows(&self, hash: Partitioner) -> bool {
+    pub fn shows(&self, hash: Partitioner) -> bool {
         let (all, fitting) = (self.keys.len() as f64, self.count(hash) as f64);
         let expected = all / f64::from(self.partitions);
         let surprise = |seen: f64, expected: f64| match seen > 0.0 {
@@ -133,6 +138,18 @@ impl KeySample {
             && others.fits_all(second)
             && log_odds >= LOG_ODDS_OF_REST;
         (is_rest || others.shows(second)).then_some(second)
+    }
+
+    /// The name of what placed the keys that `first` did not: another hash, or `other`.
+    pub fn second_rule(&self, first: Partitioner) -> Option<&'static str> {
+        let hash = self.besides(first).map(Partitioner::name);
+        hash.or_else(|| self.beyond(first).has_foreign_rule().then_some("other"))
+    }
+
+    /// Whether one of the keys is in two partitions.
+    pub fn has_split_key(&self) -> bool {
+        let mut seen = BTreeSet::new();
+        self.keys.iter().any(|(_, key)| !seen.insert(key))
     }
 
     /// The topic's partitioner, or else the hash that the keys show best, and another that they show too. The one that fits more

@@ -117,7 +117,7 @@ impl Fetch {
             start,
             commit,
             offset: first.await?.map_or(commit, |first| first.offset),
-            stamp_us: None,
+            ..PlaceState::default()
         })
     }
 

@@ -185,6 +185,7 @@ impl Fetch {
             start_offset: state.start,
             commit_offset: state.commit,
             end_offset: state.end,
+            open_transaction: None,
         })
     }
 }

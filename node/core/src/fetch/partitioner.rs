@@ -11,7 +11,7 @@ use imprint_node_base::{
     failure::{Failure, Subreason},
     request::CallContext,
     support::{btree, list::abridged, suggest::suggest},
-    version::TOPIC_PARTITIONER,
+    version::{FNV_PARTITIONER, TOPIC_PARTITIONER},
 };
 use imprint_node_state::controller::{
     TopicRecord,
@@ -36,13 +36,40 @@ const WITHIN: Duration = Duration::from_secs(1);
 const RECENT: At = At::Last(SAMPLED_MESSAGES as u64);
 /// Topics that the warning names.
 const MAX_NAMED: usize = 10;
+const MIXED_KEYS_REMEDY: &str = "Give all producers the first, which placed more, and make it the topic's partitioner; librdkafka and kcat \
+                                 use crc32 unless they have partitioner=murmur2_random, and Sarama uses fnv1a";
 
 /// What this node's checks have found. Each goes on where the last one ran out of time.
 #[derive(Default)]
 pub(super) struct KeyChecks {
     last_topic: String,
     /// By topic id.
-    mixed: BTreeMap<u64, [Partitioner; 2]>,
+    mixed: BTreeMap<u64, Mixed>,
+}
+
+struct Mixed {
+    /// The one that placed more keys is first.
+    rules: [&'static str; 2],
+    has_split_key: bool,
+}
+
+impl Mixed {
+    /// Keys that no hash explains may have been placed by hand, which is harmless until a key is split or compaction relies on it.
+    fn of(sample: &KeySample, topic: &TopicRecord) -> Option<Self> {
+        let has_split_key = sample.has_split_key();
+        let rules = sample
+            .two_hashes(settled(topic))
+            .map(|both| both.map(Partitioner::name))
+            .or_else(|| {
+                let first = sample.majority(preferred(topic))?;
+                let matters = has_split_key || TopicSettings::of(&topic.settings).is_compacted();
+                Some([first.name(), sample.second_rule(first).filter(|_| matters)?])
+            })?;
+        Some(Self {
+            rules,
+            has_split_key,
+        })
+    }
 }
 
 /// At most `most` partitions, evenly spread, from the last one down.
@@ -66,6 +93,7 @@ fn preferred(topic: &TopicRecord) -> Partitioner {
         Partitioning::Auto | Partitioning::Murmur2 => Partitioner::Murmur2,
         Partitioning::AutoXxh3 | Partitioning::Xxh3 => Partitioner::Xxh3,
         Partitioning::Crc32 => Partitioner::Crc32,
+        Partitioning::Fnv1a => Partitioner::Fnv1a,
     }
 }
 
@@ -139,6 +167,7 @@ impl Fetch {
         if state.sections.mirrors.check_writable(topic).is_err()
             || state.sections.restore.is_filling(topic)
             || is_tentative
+            || chosen == Partitioner::Fnv1a && !state.versions.is_on(FNV_PARTITIONER)
         {
             return Ok(chosen);
         }
@@ -187,11 +216,14 @@ impl Fetch {
     /// As `key_hash` and `second_key_hash` in `GetTopicResponse`.
     pub async fn key_hashes(&self, topic: &TopicRecord) -> [&'static str; 2] {
         let (sample, _) = self.recent_keys(topic, &CallContext::node(WITHIN)).await;
-        match sample.majority(preferred(topic)) {
-            Some(hash) => [
-                hash.name(),
-                sample.besides(hash).map_or("", Partitioner::name),
-            ],
+        // After the topic has grown, any hash may fit most keys by chance. Compaction cannot afford to overlook one.
+        let is_credible = |hash: &Partitioner| {
+            settled(topic).is_none_or(|own| own == *hash)
+                || sample.shows(*hash)
+                || sample.fits_all(*hash) && TopicSettings::of(&topic.settings).is_compacted()
+        };
+        match sample.majority(preferred(topic)).filter(is_credible) {
+            Some(hash) => [hash.name(), sample.second_rule(hash).unwrap_or_default()],
             None if sample.keys.is_empty() => ["", ""],
             None => ["other", ""],
         }
@@ -221,7 +253,7 @@ impl Fetch {
                 break;
             }
             let (sample, is_whole) = self.recent_keys(topic, reading).await;
-            let found = sample.two_hashes(settled(topic));
+            let found = Mixed::of(&sample, topic);
             let mut checks = self.key_checks.lock();
             checks.last_topic.clone_from(&topic.name);
             match found {
@@ -235,17 +267,28 @@ impl Fetch {
         topics.retain(|topic| access.may(context, Right::Describe, Resource::Topic(&topic.name)));
         let mut checks = self.key_checks.lock();
         checks.mixed.retain(|id, _| existing.contains(id));
-        let mixed = topics.iter().filter_map(|topic| {
-            let [first, second] = checks.mixed.get(&topic.topic_id)?.map(Partitioner::name);
-            Some(format!("{} ({first} and {second})", topic.name))
-        });
-        let names = abridged(mixed, MAX_NAMED);
-        (!names.is_empty()).then(|| {
-            format!(
-                "topic {names}: keys arrive by two partitioners, so their order is lost and tombstones miss their values. Give all \
-                 producers the first, which placed more, and make it the topic's partitioner; librdkafka and kcat use crc32 unless they have partitioner=murmur2_random"
-            )
-        })
+        let of_kind = |(is_split, effect): (bool, &str)| {
+            let mixed = topics.iter().filter_map(|topic| {
+                let [first, second] = checks
+                    .mixed
+                    .get(&topic.topic_id)
+                    .filter(|it| it.has_split_key == is_split)?
+                    .rules;
+                Some(format!("{} ({first} and {second})", topic.name))
+            });
+            let names = abridged(mixed, MAX_NAMED);
+            (!names.is_empty())
+                .then(|| format!("topic {names}: keys arrive by two partitioners, {effect}. "))
+        };
+        let kinds = [
+            (
+                true,
+                "and some are in two partitions, so their order is lost and tombstones miss their values",
+            ),
+            (false, "so a key that both write would be in two partitions"),
+        ];
+        let found = String::from_iter(kinds.into_iter().filter_map(of_kind));
+        (!found.is_empty()).then(|| found + MIXED_KEYS_REMEDY)
     }
 
     /// The keys, and whether every partition that was asked has answered.

@@ -323,7 +323,11 @@ impl Fetch {
         let log = replica.offsets();
         let outside = |start, end| out_of_range(offset, start, end);
         if offset < log.start {
-            return Err(outside(log.start, log.end));
+            let failure = outside(log.start, log.end);
+            return Err(match position::has_lost_only_markers(offset, replica) {
+                true => failure.with_fact("only_markers", true),
+                false => failure,
+            });
         }
         // A consumer that comes from a mirror's source may be ahead of it.
         if offset <= log.end

@@ -64,10 +64,13 @@ impl Core {
             let key = (lag.group.to_string(), lag.topic.to_string());
             add(&mut lags, key, lag.messages);
         }
-        let mut begun = BTreeMap::<_, usize>::new();
+        let (mut begun, mut kept) = (BTreeMap::<_, usize>::new(), BTreeMap::new());
         for (group, status) in self.queues.coordinated_queues() {
             let key = (group, status.topic);
             *begun.entry(key.clone()).or_default() += 1;
+            if status.kept > 0 && kept.len() < MAX_LISTED {
+                *kept.entry(key.clone()).or_default() += status.kept;
+            }
             add(
                 &mut lags,
                 key,
@@ -97,6 +100,7 @@ impl Core {
             syncs: metrics.syncs.counts(),
             problems: finding::sentences(&self.health.problems(), Severity::Problem),
             topics,
+            kept,
             missing_lags: btree::map(
                 inexact.map(|(key, lag)| (key.clone(), lag.missing.cast_unsigned())),
             ),
@@ -128,6 +132,11 @@ impl Core {
         let visible = |resource: Resource<'_>| self.may(context, Right::Describe, resource);
 
         let mut lags = BTreeMap::<String, GroupLag>::new();
+        let kept = btree::map(
+            nodes
+                .values_mut()
+                .flat_map(|node| std::mem::take(&mut node.kept)),
+        );
         // During a change of coordinator, two nodes may report a group.
         for ((group, topic), lag) in
             btree::map(nodes.values_mut().flat_map(NodeActivity::take_lags))
@@ -137,15 +146,19 @@ impl Core {
                 let messages = topic
                     .as_ref()
                     .map_or(Figure::unknown(Missing::Hidden), |_| lag);
+                let kept = topic
+                    .clone()
+                    .and_then(|topic| kept.get(&(group.clone(), topic)));
                 let sum = lags
                     .entry(group)
                     .and_modify(|sum| sum.messages = sum.messages + messages);
-                sum.or_insert(GroupLag {
+                let sum = sum.or_insert(GroupLag {
                     messages,
+                    kept: 0,
                     topics: Vec::new(),
-                })
-                .topics
-                .extend(topic);
+                });
+                sum.kept += kept.unwrap_or(&0);
+                sum.topics.extend(topic);
             }
         }
         let (topics, hidden): (Vec<_>, Vec<_>) = state

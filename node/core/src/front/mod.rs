@@ -4,8 +4,8 @@
 mod activity;
 mod describe_node;
 mod keys;
-
 mod partitions;
+mod readers;
 mod rights;
 mod streams;
 mod topics;

@@ -2,25 +2,62 @@
 //! among those that this node coordinates.
 
 use super::Health;
-use crate::{
-    CONTROLLER,
-    coordinator::place_in,
-    queues::waits::{SHORT_RETENTION, named_topics},
-};
+use crate::{CONTROLLER, coordinator::place_in, queues::waits::SHORT_RETENTION};
 use imprint_node_base::finding::{Code, Finding, with_figure};
 use imprint_node_base::{config::keys, failure::Subreason, support::suggest::suggest};
 use imprint_node_state::{
-    controller::{QUEUES_TOPIC, configs::DEAD_LETTER_TOPIC},
-    queues::{Kept, QueuesState, Span},
+    controller::{ControllerState, QUEUES_TOPIC, configs::DEAD_LETTER_TOPIC},
+    progress::Progress,
+    queues::{Kept, Outlook, QueuesState, Span},
 };
 use imprint_proto::v1::Figure;
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 fn about(code: Code, queue: &str, what: &str) -> Finding {
     code.about(
         format_args!("queue {queue}"),
         format!("queue {queue:?}: {what}"),
     )
+}
+
+fn removed_warnings(
+    controller: &ControllerState,
+    state: &QueuesState,
+    outlooks: &BTreeMap<(String, u64), Outlook>,
+) -> Vec<Finding> {
+    let mut counts = BTreeMap::<&str, u64>::new();
+    for (group, _, queue) in state
+        .queues()
+        .filter(|(.., queue)| queue.unaccepted_trimmed() > 0)
+    {
+        // A mirror's queue is its source's business.
+        if controller
+            .topics
+            .get(&queue.topic)
+            .is_some_and(|topic| controller.sections.mirrors.unpromoted(topic).is_none())
+        {
+            *counts.entry(group).or_default() += queue.unaccepted_trimmed();
+        }
+    }
+    for ((group, id), outlook) in outlooks {
+        if let Some(first) = state
+            .record()
+            .unbegun
+            .get(group)
+            .and_then(|starts| starts.get(id))
+        {
+            *counts.entry(group).or_default() += Progress::From(*first).needs(0..outlook.log.start);
+        }
+    }
+    let counts = counts.into_iter().filter(|(_, count)| *count > 0);
+    counts.map(|(name, count)| {
+        let accept = suggest("group accept-loss").arg(name);
+        let text = format!("retention or a trim removed {count} unfinished message(s); `{accept}` lets its workers go on");
+        with_figure(about(Code::MessagesRemoved, name, &text), "messages", Figure::exact(count))
+    }).collect()
 }
 
 impl Health {
@@ -33,7 +70,8 @@ impl Health {
                 continue;
             }
             let shard = self.shards.hosted.of::<QueuesState>(log);
-            for ((group, _), outlook) in shard.outlooks.lock().iter() {
+            let outlooks = shard.outlooks.lock().clone();
+            for ((group, _), outlook) in &outlooks {
                 risks.extend(
                     outlook
                         .risk
@@ -47,6 +85,7 @@ impl Health {
                     sources.insert((group.to_owned(), queue.topic.clone()));
                 }
                 risks.extend(self.kept_warnings(state));
+                risks.extend(removed_warnings(&controller, state, &outlooks));
                 for (group, id) in unwritten.keys() {
                     if let Some(queue) = state.queue(group, *id)
                         && queue.spans.iter().any(Span::is_dead_letter)
@@ -98,7 +137,7 @@ impl Health {
                 risks.push(about(Code::DeadLettersStuck, group, risk));
             }
         }
-        for (group, topic) in named_topics(&controller) {
+        for (group, topic) in controller.named_topics() {
             if coordinates(group)
                 && let Some(topic) = controller.topics.get(topic)
                 && self.node.short_retention(group, topic).is_some()
@@ -122,7 +161,7 @@ impl Health {
             (count > 0).then(|| {
                 let retry = suggest("group retry").arg(name).to_string();
                 let warning = format!(
-                    "{count} message(s) are kept after too many failed deliveries{full}; `{retry}` delivers them again"
+                    "{count} message(s) are kept after too many failed deliveries or a rejection{full}; `{retry}` delivers them again"
                 );
                 with_figure(about(Code::JobsKept, name, &warning), "messages", Figure::exact(count))
             })

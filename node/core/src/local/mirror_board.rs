@@ -4,6 +4,7 @@ use super::LocalNode;
 use crate::CONTROLLER;
 use bytes::Bytes;
 use imprint_mirror::{Fetched, LogEnds};
+use imprint_node_state::controller::mirrors::MirrorRecord;
 use imprint_node_state::controller::{ControllerState, TopicRecord, settings::Settings};
 use imprint_proto::{envelope, ids::GroupId, v1};
 use parking_lot::Mutex;
@@ -189,7 +190,12 @@ impl MirrorReport {
     }
 
     /// The offsets from a mirror's ends to the last known ones of its source.
-    pub(crate) fn lag(&self, link: &str, topic: &TopicRecord) -> v1::Figure {
+    pub(crate) fn lag(&self, mirror: &MirrorRecord, topic: &TopicRecord) -> v1::Figure {
+        // Nothing looks at its source any more.
+        if mirror.halt.is_some() {
+            return v1::Figure::unknown(v1::Missing::NotSampled);
+        }
+        let link = &mirror.link;
         let of_partition = |id| {
             let progress = self.progress(link, id);
             let missing = match &progress {

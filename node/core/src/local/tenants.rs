@@ -7,11 +7,7 @@ use imprint_proto::v1::TenantState;
 
 impl LocalNode {
     /// Refuses a write to a topic whose tenant is full, by the controller's record or by this node's own count.
-    pub(crate) fn check_tenant_space(
-        &self,
-        state: &ControllerState,
-        topic: &str,
-    ) -> Result<(), Failure> {
+    pub fn check_tenant_space(&self, state: &ControllerState, topic: &str) -> Result<(), Failure> {
         let Some(tenant) = state.sections.tenants.of(topic) else {
             return Ok(());
         };

@@ -6,7 +6,7 @@ use super::{
     groups::{CopiedGroup, Purpose},
     select_of_one_link,
     switch::{WAIT_PAUSE, ends_of},
-    verdict::{Ask, Case, Look, not_reached},
+    verdict::{Ask, Case, Look, not_reached, unbegun_left_out},
 };
 use imprint_mirror::SourceGroup;
 use imprint_node_base::{failure::Failure, request::CallContext, support::btree};
@@ -103,6 +103,15 @@ impl Mirrors {
             .read_group((&link, &mirrors), &request.group, mode, context)
             .await?];
         let (group, topics) = (&copied[0].group, topics_of(&copied[0]));
+        if group.offsets.iter().any(|one| !one.queue.is_empty()) {
+            // Its settings may give it any of the link's topics.
+            let all = Look::without_log_ends(self.survey_mirrors(&link, &mirrors, context).await?);
+            found.extend(
+                all.facts(&copied)
+                    .iter()
+                    .flat_map(|facts| unbegun_left_out(&state, facts, Some(&group.name))),
+            );
+        }
         mirrors.retain(|one| topics.contains(&one.name));
         let look = Look::without_log_ends(self.survey_mirrors(&link, &mirrors, context).await?);
         let ends = needed_by(group, ends_of(&mirrors, &look.surveyed.logs));

@@ -7,7 +7,7 @@ use super::{
     small_batches::BatchSizes,
     sources::SourceClient,
     sync::{HIDDEN_TOPICS, OffsetRanges, SkippedTopics, first_offsets, with_deadline},
-    verdict::left_out,
+    verdict::{left_out, unbegun_queues},
 };
 use futures_util::{FutureExt, StreamExt, stream};
 use imprint_mirror::{
@@ -104,6 +104,9 @@ impl Mirrors {
             Ok(groups) => Vec::from_iter(
                 groups
                     .iter()
+                    .chain(&unbegun_queues(survey, |name| {
+                        groups.iter().find(|one| one.name == name)
+                    }))
                     .filter_map(|group| group_obstacle(survey, &topics, group)),
             ),
             Err(failure) => vec![format!(

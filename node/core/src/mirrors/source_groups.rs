@@ -24,6 +24,7 @@ use imprint_node_state::{
             offsets::{NoteSourceGroups, SourceGroupChange, SourceGroupRecord},
         },
     },
+    progress::Progress,
     queues::{Phase, Queue},
 };
 use imprint_proto::envelope;
@@ -63,11 +64,19 @@ fn rewind_to_kept(record: &mut SourceGroupRecord, group: &SourceGroup, ends: &En
         if let Some((name, _)) = ends.get(&one.topic)
             && let Some(positions) = record.topics.get_mut(&name.topic_id)
             && let Some(noted) = positions.get_mut(&one.partition)
-            && let Ok(queue) = envelope::decode_checked::<Queue>(one.queue.clone())
         {
-            *noted = queue.first_needed().min(*noted);
+            *noted = first_needed(one).min(*noted);
         }
     }
+}
+
+/// Of a group or a queue at the source.
+pub(super) fn first_needed(position: &GroupOffset) -> u64 {
+    let queue = envelope::decode_checked::<Queue>(position.queue.clone());
+    queue
+        .as_ref()
+        .map_or(Progress::From(position.next_offset), Progress::Queue)
+        .first_needed()
 }
 
 /// Whether a queue that starts at this position would deliver the same jobs as the source's.

@@ -122,7 +122,7 @@ impl Mirrors {
                     ..described
                 },
                 false => {
-                    let lag = report.lag(name, &state.topics[topic]);
+                    let lag = report.lag(mirror, &state.topics[topic]);
                     v1::Mirror {
                         lag: Some(lag),
                         lag_records: lag.if_exact(),

@@ -78,6 +78,12 @@ pub(super) fn translate(configs: &Configs, local: &LocalLimits<'_>) -> Translate
         let why = "before logical version 9, Imprint's clients place all keys by xxh3";
         out.note_not_copied(PARTITIONER.name, &name, why);
     }
+    if PARTITIONER.of(&out.settings) == "fnv1a"
+        && !(local.is_on)(imprint_node_base::version::FNV_PARTITIONER)
+    {
+        out.settings.remove(PARTITIONER.name);
+        out.note_not_copied(PARTITIONER.name, "fnv1a", "it needs logical version 10");
+    }
     if !(local.is_on)(imprint_node_base::version::COMPACTION) {
         out.settings.remove(COMPACTION.name);
         out.notes.extend(source.cleanup_policy.compacts().then(|| {

@@ -18,7 +18,7 @@ use std::{collections::BTreeMap, sync::Arc};
 envelope! {
     /// One node's reply. Counters start at 0 with its process.
     #[derive(Debug, Clone, PartialEq)]
-    pub struct NodeActivity: version 1, compat 0 {
+    pub struct NodeActivity: version 2, compat 0 {
         bytes_in: u64,
         bytes_out: u64,
         messages_in: u64,
@@ -34,6 +34,9 @@ envelope! {
         /// The lags that are not exact, with the number of their `Missing`. One that `lags` lacks is unknown.
         #[since(1)]
         missing_lags: BTreeMap<(String, String), u32> = BTreeMap::new(),
+        /// The kept messages of the queues that have any.
+        #[since(2)]
+        kept: BTreeMap<(String, String), u64> = BTreeMap::new(),
     }
 }
 
@@ -83,6 +86,8 @@ pub struct Snapshot {
 /// As last sampled.
 pub struct GroupLag {
     pub messages: Figure,
+    /// A queue's kept messages, in the same topics.
+    pub kept: u64,
     /// Those that the caller may describe.
     pub topics: Vec<String>,
 }

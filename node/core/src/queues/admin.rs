@@ -22,9 +22,10 @@ use imprint_node_base::{
 use imprint_node_state::{
     controller::QUEUES_TOPIC,
     forward::calls::Op,
+    progress::Progress,
     queues::{
-        DeleteQueue, EditOutcome, LogExtent, Outlook, QueueChange, QueueEdit, QueuesState,
-        ReleaseHeld, holder_of,
+        DeleteQueue, EditOutcome, Hold, LogExtent, Outlook, Queue, QueueChange, QueueEdit,
+        QueuesState, ReleaseHeld, holder_of,
     },
 };
 use imprint_proto::v1;
@@ -165,16 +166,34 @@ impl Queues {
         detail: QueueDetail,
         context: &CallContext,
     ) -> Result<Vec<QueueStatus>, Failure> {
+        self.describe_partitions(group, (detail, false), context)
+            .await
+    }
+
+    /// With `unbegun`, also those that the queue was given and has not begun.
+    pub(super) async fn describe_partitions(
+        &self,
+        group: &str,
+        (detail, unbegun): (QueueDetail, bool),
+        context: &CallContext,
+    ) -> Result<Vec<QueueStatus>, Failure> {
         self.check_queue_group(Right::Describe, group, context)?;
         let Some(place) = self.place(group, context).await? else {
             return Ok(Vec::new());
         };
-        let reply = self.inspect(&place, Some(group), context).await?;
-        let (state, errors) = (self.node.controller(), &reply.dead_letter_errors);
-        let blockages = &reply.blockages;
-        let (access, mut asks) = (&self.node.access, Vec::new());
-        let now_us = reply.now_us;
-        for (id, queue) in reply.groups.values().flatten() {
+        let mut reply = self.inspect(&place, Some(group), context).await?;
+        let (state, mut queues) = (
+            self.node.controller(),
+            reply.groups.remove(group).unwrap_or_default(),
+        );
+        let given =
+            (unbegun && !reply.unbegun.is_empty()).then(|| self.given_partitions(&state, group));
+        queues.extend(given.into_iter().flatten().flatten().filter_map(|found| {
+            let (id, first) = reply.unbegun.get_key_value(&found.group().0)?;
+            Some((*id, Queue::new(&found.topic.name, found.index, *first)))
+        }));
+        let (access, reply, mut asks) = (&self.node.access, &reply, Vec::new());
+        for (id, queue) in &queues {
             if let Some(found) = partition_of_queue(&state, *id, queue)
                 && access.may(context, Right::Describe, Resource::Topic(&queue.topic))
             {
@@ -183,16 +202,40 @@ impl Queues {
                         QueueDetail::State => None,
                         _ => self.log_at_leader(&found, context).await,
                     };
-                    let mut outlook = log.map(|log| Outlook {
-                        log,
-                        ..Outlook::default()
-                    });
+                    let (mut outlook, mut open_transaction) = (
+                        log.map(|log| Outlook {
+                            log,
+                            ..Outlook::default()
+                        }),
+                        None,
+                    );
                     if let (Some(known), QueueDetail::Outlook) = (outlook, detail) {
-                        let window = queue.first_needed()..queue.end();
+                        let window = Progress::Queue(queue).first_needed()..queue.end();
                         outlook = Some(self.outlook(group, &found, window, known, context).await);
+                        if queue.end() < known.log.end
+                            && self.reading(group, true).1 == v1::Isolation::Committed
+                        {
+                            open_transaction =
+                                self.transaction_at(&found, queue.end(), context).await;
+                        }
                     }
-                    let notes = (errors.get(id).cloned(), blockages.get(id).cloned());
-                    self.status(group, queue, outlook, now_us, notes)
+                    let notes = (
+                        reply.dead_letter_errors.get(id).cloned(),
+                        reply.blockages.get(id).cloned(),
+                    );
+                    let seen = reply.holds.get(id).copied();
+                    let hold = seen.and_then(|_| Hold::oldest(queue, seen, reply.now_us));
+                    QueueStatus {
+                        is_unbegun: reply.unbegun.contains_key(id),
+                        hold: hold.map(|it| {
+                            (
+                                it,
+                                Duration::from_micros(reply.now_us.saturating_sub(it.seen_us)),
+                            )
+                        }),
+                        open_transaction,
+                        ..self.status(group, queue, outlook, reply.now_us, notes)
+                    }
                 });
             }
         }
@@ -222,8 +265,8 @@ impl Queues {
         );
         for ((found, start), log) in offsets.iter().zip(ask_each(logs).await) {
             // Offsets before the log's start would count as lost.
-            let put = self.put_change(group, found, log.map_or(0, |log| log.0).max(*start), true);
-            edits.push(QueueEdit::of(found.group().0, put));
+            let put = self.put_command(group, found, log.map_or(0, |log| log.0).max(*start), true);
+            edits.push(QueueEdit::of(found.group().0, QueueChange::Put(put)));
         }
         self.put(group, &edits, context).await
     }

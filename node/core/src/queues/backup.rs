@@ -112,6 +112,7 @@ impl Queues {
                     queue,
                     replaces: true,
                     first_partition_id: None,
+                    reaches_back: false,
                 }),
             ));
         }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use imprint_node_state::{
     controller::CreateQueuesTopic,
-    queues::{self, Blockage, EditOutcome, Queue, QueueCommand},
+    queues::{self, Blockage, EditOutcome, Hold, Queue, QueueCommand},
 };
 use imprint_proto::{envelope, envelope::Kind, envelope_union};
 use std::collections::BTreeMap;
@@ -53,7 +53,7 @@ envelope! {
 
 envelope! {
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub struct CoordinatorReply: version 2, compat 0 {
+    pub struct CoordinatorReply: version 3, compat 0 {
         /// Of a command's edits.
         outcomes: Vec<EditOutcome>,
         /// The state's revision when the queues were read.
@@ -73,6 +73,12 @@ envelope! {
         /// Of the inspected group, by partition id. Empty if it has no ordered queues.
         #[since(2)]
         blockages: BTreeMap<u64, Blockage> = BTreeMap::new(),
+        /// Of the inspected group, by partition id.
+        #[since(3)]
+        holds: BTreeMap<u64, Hold> = BTreeMap::new(),
+        /// The same for [`QueuesRecord::unbegun`](queues::QueuesRecord).
+        #[since(3)]
+        unbegun: BTreeMap<u64, u64> = BTreeMap::new(),
     }
 }
 
@@ -102,6 +108,7 @@ pub fn envelopes() -> Vec<Kind> {
         Kind::of::<QueueCommand>(),
         Kind::of::<EditOutcome>(),
         Kind::of::<Queue>(),
+        Kind::of::<queues::AcceptTrimmed>(),
         Kind::of::<queues::AckRun>(),
         Kind::of::<queues::Acknowledge>(),
         Kind::of::<Blockage>(),
@@ -111,7 +118,9 @@ pub fn envelopes() -> Vec<Kind> {
         Kind::of::<queues::DeleteQueue>(),
         Kind::of::<queues::EndPauses>(),
         Kind::of::<queues::ExchangeId>(),
+        Kind::of::<queues::ExpectWorkers>(),
         Kind::of::<queues::ExpireLocks>(),
+        Kind::of::<Hold>(),
         Kind::of::<queues::GroupQueues>(),
         Kind::of::<queues::Kept>(),
         Kind::of::<queues::KeptSet>(),

@@ -202,6 +202,7 @@ impl Queues {
         let own = self.rules(&command.group);
         command.rules.has_dead_letters |= own.has_dead_letters;
         command.rules.keeps_exhausted |= own.keeps_exhausted;
+        command.rules.trims_kept |= own.trims_kept;
         if command.rules.backoff_ms.is_empty() {
             command.rules.backoff_ms = own.backoff_ms;
         }
@@ -296,6 +297,11 @@ fn inspect(coordinator: &Coordinator, query: &InspectQueues) -> CoordinatorReply
                 reply.groups.insert(name.clone(), group.queues.clone());
             }
         }
+        let unbegun = query
+            .group
+            .as_ref()
+            .and_then(|group| state.record().unbegun.get(group));
+        reply.unbegun = unbegun.cloned().unwrap_or_default();
         for ((group, id), report) in coordinator.shard.blockages.lock().iter() {
             if query.group.as_ref() == Some(group)
                 && let Some(queue) = state.queue(group, *id)
@@ -304,6 +310,11 @@ fn inspect(coordinator: &Coordinator, query: &InspectQueues) -> CoordinatorReply
             }
         }
     });
+    for ((group, id), standstill) in coordinator.shard.standstills.lock().iter() {
+        if query.group.as_ref() == Some(group) {
+            reply.holds.extend(standstill.hold.map(|hold| (*id, hold)));
+        }
+    }
     for ((group, id), error) in coordinator.shard.dead_letter_errors.lock().iter() {
         if query.group.as_ref() == Some(group) {
             reply.dead_letter_errors.insert(*id, error.clone());

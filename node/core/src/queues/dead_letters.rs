@@ -9,9 +9,10 @@ use super::{
     driver::ATTEMPT,
     partition_of_queue,
     reader::{Read, ReadMode, ReadRequest},
+    window::hash_of,
 };
 use crate::{Form, Found, configs::ShareConfigs, routing::lookup::partition_in};
-use imprint_client::group::is_dead_letter_header;
+use imprint_client::{group::is_dead_letter_header, records_of};
 use imprint_node_base::{
     failure::{Failure, Reason},
     request::CallContext,
@@ -66,7 +67,7 @@ impl Queues {
                 Ok(written) => written,
                 Err(_) if Bug::ArchiveBeforeDeadLetter.is_planted() => DeadLettered {
                     ranges: vec![(queue.start, queue.end())],
-                    keeps_exhausted: false,
+                    ..DeadLettered::default()
                 },
                 Err(failure) => {
                     let error = failure.to_string();
@@ -109,6 +110,9 @@ impl Queues {
         let configs = ShareConfigs::of(&state, &self.node.settings, group);
         let Some(topic) = configs.dead_letter_topic.clone() else {
             let keeps_exhausted = configs.keeps_exhausted;
+            if keeps_exhausted && configs.counts_jobs {
+                return self.keep_in_place(id, queue).await;
+            }
             let ranges = queue.ranges().filter(|(_, span)| span.is_dead_letter());
             let ranges = Vec::from_iter(ranges.map(|(offsets, _)| (offsets.start, offsets.end)));
             tracing::warn!(
@@ -123,6 +127,7 @@ impl Queues {
             return Ok(DeadLettered {
                 ranges,
                 keeps_exhausted,
+                ..DeadLettered::default()
             });
         };
         let target = self
@@ -137,14 +142,9 @@ impl Queues {
             self.node
                 .check_not_opened((group, own), &queue.topic, &topic)?;
         }
-        let pending = queue.ranges().filter(|(_, span)| span.is_dead_letter());
-        let pending = pending.flat_map(|(offsets, span)| offsets.map(|offset| (offset, *span)));
-        let mut pending = Vec::from_iter(pending.take(MAX_LETTERS));
-        let mut originals = Vec::new();
+        let (mut pending, mut originals) = (pending_in(queue), Vec::new());
         if configs.dead_letter_copies {
-            let source = partition_of_queue(&self.node.controller(), id, queue);
-            let source = source.ok_or_else(|| Failure::topic_not_found(&queue.topic))?;
-            originals = self.originals(&source, &mut pending).await?;
+            originals = self.originals(id, queue, &mut pending).await?;
         }
         let target = self.partition_for_letters(target, &mut pending, &originals, context);
         let target = Box::pin(target).await?;
@@ -174,16 +174,39 @@ impl Queues {
         self.produce.send(request, context).await?;
         Ok(DeadLettered {
             ranges: letters.ranges,
-            keeps_exhausted: false,
+            ..DeadLettered::default()
+        })
+    }
+
+    /// For a queue without a dead-letter topic.
+    async fn keep_in_place(&self, id: u64, queue: &Queue) -> Result<DeadLettered, Failure> {
+        let (mut pending, mut keys) = (pending_in(queue), Vec::new());
+        if queue.is_ordered {
+            let originals = self.originals(id, queue, &mut pending).await?;
+            let is_pending = |offset| pending.binary_search_by_key(&offset, |(at, _)| *at).is_ok();
+            let records = originals
+                .iter()
+                .flat_map(records_of)
+                .filter(|one| is_pending(one.offset));
+            keys.extend(records.filter_map(|one| Some((one.offset, hash_of(one.key()?).get()))));
+        }
+        Ok(DeadLettered {
+            ranges: Vec::from_iter(pending.iter().map(|(offset, _)| (*offset, offset + 1))),
+            keeps_exhausted: true,
+            keeps_rejected: true,
+            keys,
         })
     }
 
     /// Plain batches with the messages that the log still has. Shortens `pending` to what one read covers.
     async fn originals(
         &self,
-        source: &Found,
+        id: u64,
+        queue: &Queue,
         pending: &mut Vec<(u64, Span)>,
     ) -> Result<Vec<StampedBatch>, Failure> {
+        let source = partition_of_queue(&self.node.controller(), id, queue);
+        let source = &source.ok_or_else(|| Failure::topic_not_found(&queue.topic))?;
         let offset = pending.first().map_or(0, |(offset, _)| *offset);
         let request = ReadRequest {
             offset,
@@ -209,6 +232,13 @@ impl Queues {
             log.batches.iter().map(|one| one.batch.clone()),
         ))
     }
+}
+
+/// The first offsets that wait for a dead letter.
+fn pending_in(queue: &Queue) -> Vec<(u64, Span)> {
+    let pending = queue.ranges().filter(|(_, span)| span.is_dead_letter());
+    let pending = pending.flat_map(|(offsets, span)| offsets.map(|offset| (offset, *span)));
+    pending.take(MAX_LETTERS).collect()
 }
 
 pub(super) fn check_takes_dead_letters(topic: &TopicRecord) -> Result<(), Failure> {

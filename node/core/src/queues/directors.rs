@@ -143,8 +143,21 @@ impl Queues {
         let context = action.context(context);
         let result = Box::pin(async {
             let orders = self.check_change(&mut change, context).await?;
+            let (before, groups) = (
+                self.node.controller(),
+                Vec::from_iter(change.groups.keys().cloned()),
+            );
             self.control.mutate(change, context).await?;
-            self.change_orders(orders, context).await
+            self.change_orders(orders, context).await?;
+            for group in &groups {
+                if [&before, &self.node.controller()]
+                    .iter()
+                    .any(|state| self.given_partitions(state, group).is_some())
+                {
+                    self.expect_workers(group, false, context).await?;
+                }
+            }
+            Ok(())
         });
         let result = result.await;
         action.finish(result)

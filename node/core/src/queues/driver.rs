@@ -2,19 +2,24 @@
 //! its queues with their logs.
 
 use super::{Coordinator, Queues, partition_of_queue};
-use crate::{Found, ask_each};
+use crate::{Found, ask_each, coordinator::place_in};
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
-use imprint_node_base::{failure::Failure, request::CallContext, support::btree};
+use imprint_node_base::{
+    failure::Failure, request::CallContext, support::btree, version::COUNTED_JOBS,
+};
 use imprint_node_state::{
+    controller::QUEUES_TOPIC,
+    progress::Progress,
     queues::{
-        DeleteQueue, ExpireLocks, Outlook, QueueChange, QueueEdit, QueuesState, RetryKept, Span,
-        TrimQueue,
+        DeleteQueue, ExpireLocks, Outlook, QueueChange, QueueEdit, QueuesRecord, QueuesState,
+        RetryKept, Span, TrimQueue,
     },
     replicated::StateMachine,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
+    sync::Arc,
     time::Duration,
 };
 use tokio::{
@@ -35,10 +40,11 @@ pub(crate) async fn run(queues: &Queues) {
         queues,
         writers: Semaphore::new(DEAD_LETTER_WRITERS),
     };
-    queues
-        .host
-        .drive(|coordinator| lead(driver, coordinator))
-        .await;
+    tokio::select! {
+        biased;
+        () = queues.host.drive(|coordinator| lead(driver, coordinator)) => {}
+        never = queues.create_for_unbegun(SURVEY_EVERY) => match never {},
+    }
 }
 
 struct Driver<'a> {
@@ -131,18 +137,57 @@ type QueueKey = (String, u64);
 /// Deletes the queues of deleted topics, renews the outlooks of the others, and counts what their logs have removed.
 async fn survey(queues: &Queues, coordinator: &Coordinator) -> Result<(), Failure> {
     let (controller, shard) = (queues.node.controller(), &coordinator.shard);
-    let (mut changes, mut live) = (Vec::new(), Vec::new());
+    let (places, has_notes) = (
+        controller.topics.get(QUEUES_TOPIC),
+        controller.versions.is_on(COUNTED_JOBS),
+    );
+    let (mut changes, mut live, mut regiven) = (Vec::new(), Vec::new(), Vec::new());
     shard.read(|state| {
         for (group, id, queue) in state.queues() {
             let key = (group.to_owned(), id);
             match partition_of_queue(&controller, id, queue) {
-                Some(found) => live.push((key, found, queue.first_needed()..queue.end())),
+                Some(found) => live.push((
+                    key,
+                    found,
+                    Progress::Queue(queue).first_needed()..queue.end(),
+                )),
                 // A higher id is of a topic that this node has not heard of yet.
                 None if id < controller.next_partition_id() => {
                     changes.push((key, QueueChange::Delete(DeleteQueue::ANY)))
                 }
                 None => {}
             }
+        }
+        let QueuesRecord {
+            unbegun, deleted, ..
+        } = state.record();
+        // A restore or an earlier release may have brought these settings.
+        let is_here = |group: &&String| {
+            places.is_some_and(|all| place_in(Arc::clone(all), group).group() == coordinator.log.id)
+        };
+        let configured = controller
+            .sections
+            .configs
+            .groups
+            .keys()
+            .filter(|_| has_notes)
+            .filter(is_here);
+        for group in btree::set(configured.chain(unbegun.keys()).chain(deleted)) {
+            let (given, starts) = (
+                queues.given_partitions(&controller, group),
+                unbegun.get(group),
+            );
+            let ids = given.iter().flatten().map(|found| found.group().0);
+            let wanted = btree::set(ids.filter(|id| state.queue(group, *id).is_none()));
+            let is_outdated = match starts {
+                Some(starts) => given.is_none() || !wanted.iter().eq(starts.keys()),
+                None => given.is_some() != deleted.contains(group),
+            };
+            regiven.extend(is_outdated.then(|| group.clone()));
+            live.extend(given.into_iter().flatten().filter_map(|found| {
+                let (id, first) = starts?.get_key_value(&found.group().0)?;
+                Some(((group.clone(), *id), found, *first..*first))
+            }));
         }
         let mut errors = shard.dead_letter_errors.lock();
         errors.retain(|(group, id), _| state.queue(group, *id).is_some());
@@ -159,8 +204,7 @@ async fn survey(queues: &Queues, coordinator: &Coordinator) -> Result<(), Failur
         for (key, outlook) in &outlooks {
             let (queue, log_start) = (state.queue(&key.0, key.1), outlook.log.start);
             if queue.is_some_and(|queue| {
-                !(queue.is_copy() && is_mirror(&queue.topic))
-                    && queue.overtaken(log_start) + queue.kept.count(0..log_start) > 0
+                !(queue.is_copy() && is_mirror(&queue.topic)) && queue.overtaken(log_start) > 0
             }) {
                 changes.push((key.clone(), QueueChange::Trim(TrimQueue { log_start })));
             }
@@ -171,7 +215,22 @@ async fn survey(queues: &Queues, coordinator: &Coordinator) -> Result<(), Failur
     for ((group, id), change) in &changes {
         commits.push(queues.change_here(coordinator, group, *id, change.clone()));
     }
-    ask_each(commits).await.into_iter().collect()
+    let mut results = ask_each(commits).await;
+    queues.survey_standstills(coordinator).await;
+    // Outdated settings would end the count of a topic that was just given.
+    let context = &CallContext::node(ATTEMPT);
+    if !regiven.is_empty() {
+        queues.router.catch_up_with_controller(context).await?;
+    }
+    results.extend(
+        ask_each(
+            regiven
+                .iter()
+                .map(|group| Box::pin(queues.expect_workers(group, true, context))),
+        )
+        .await,
+    );
+    results.into_iter().collect()
 }
 
 /// `live` has each queue's partition and window. Leaves out the queues whose log is unavailable.

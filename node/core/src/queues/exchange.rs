@@ -97,6 +97,7 @@ impl Queues {
                         runs,
                         pause_ms: request.pause_ms,
                         default_backoff_ms,
+                        keeps_rejected: request.is_native && configs.counts_jobs,
                     }),
                     reply: Some(reply),
                 }),
@@ -109,7 +110,7 @@ impl Queues {
         if let Some(mut fetch) = request.fetch {
             fetch.partitions.retain(|found| {
                 let checked = self.check_queue_topic(found, context);
-                let refusal = checked.and_then(|()| configs.check_topic(&found.topic.name));
+                let refusal = checked.and_then(|()| configs.check_work(&found.topic));
                 let refusal = refusal.err();
                 let is_allowed = refusal.is_none();
                 fetched.extend(refusal.map(|failure| (found.clone(), Err(failure))));

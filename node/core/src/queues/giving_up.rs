@@ -128,6 +128,7 @@ fn give_nothing_up(state: &QueuesState, command: &mut QueueCommand) {
                             runs: vec![run],
                             pause_ms: None,
                             default_backoff_ms: Vec::new(),
+                            keeps_rejected: false,
                         };
                         QueueEdit::of(id, QueueChange::Acknowledge(renewal))
                     }));
@@ -182,6 +183,7 @@ mod tests {
             }],
             pause_ms: None,
             default_backoff_ms: Vec::new(),
+            keeps_rejected: false,
         })
     }
 
@@ -219,7 +221,7 @@ mod tests {
                     keys: Vec::new(),
                 })
             };
-            let put = this.core.queues.put_change("q", &found, 0, false);
+            let put = QueueChange::Put(this.core.queues.put_command("q", &found, 0, false));
             for change in [put, claim(1), acknowledge(AckKind::Release), claim(2)] {
                 this.change(change).await.expect("committed");
             }

@@ -85,6 +85,7 @@ impl Queues {
                     queue,
                     replaces: false,
                     first_partition_id: None,
+                    reaches_back: false,
                 };
                 let delete = QueueChange::Delete(DeleteQueue { unchanged_since_us });
                 edits.extend([delete, QueueChange::Put(put)].map(|one| QueueEdit::of(id, one)));

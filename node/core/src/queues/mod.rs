@@ -13,6 +13,7 @@
 
 mod admin;
 mod backup;
+mod blocked;
 pub mod calls;
 mod coordinator;
 mod dead_letters;
@@ -33,6 +34,7 @@ mod plan;
 mod reader;
 mod slot;
 mod status;
+mod unbegun;
 pub(super) mod waits;
 mod window;
 
@@ -64,7 +66,7 @@ use imprint_node_base::{
 use imprint_node_state::{
     consumer_groups::mirrored::LOCAL,
     controller::{ControllerState, configs::SHARE_DELAY},
-    queues::{PutQueue, Queue, QueueChange, QueueRules, QueuesState},
+    queues::{PutQueue, Queue, QueueRules, QueuesState},
 };
 use imprint_raft::seams::{Clock, Entropy};
 use parking_lot::Mutex;
@@ -149,6 +151,7 @@ impl Queues {
             backoff_ms: configs.backoff_ms,
             pauses_abandoned: true,
             keeps_exhausted: configs.keeps_exhausted,
+            trims_kept: configs.counts_jobs,
         }
     }
 
@@ -162,17 +165,18 @@ impl Queues {
         self.node.controller().versions.is_on(KEPT_JOBS)
     }
 
-    /// The change that opens a queue, or with `replaces` resets it.
-    fn put_change(&self, group: &str, found: &Found, start: u64, replaces: bool) -> QueueChange {
+    /// The command that opens a queue, or with `replaces` resets it.
+    fn put_command(&self, group: &str, found: &Found, start: u64, replaces: bool) -> PutQueue {
         let partitions = &found.topic.partitions;
         let mut queue = Queue::new(&found.topic.name, found.index, start);
         queue.known_partitions = partitions.len() as u32;
         (queue.copy_order, queue.is_ordered) = (LOCAL, self.wants_order(group));
-        QueueChange::Put(PutQueue {
+        PutQueue {
             queue,
             replaces,
             first_partition_id: Some(partitions[0].partition_id),
-        })
+            reaches_back: false,
+        }
     }
 }
 

@@ -2,12 +2,7 @@
 //!
 //! Compaction and key order both work within a partition. They rely on all messages of a key being in the same one.
 
-use super::{
-    Queues,
-    admin::ASK_WITHIN,
-    partition_of_queue,
-    waits::{MAX_WARNINGS, named_topics},
-};
+use super::{Queues, admin::ASK_WITHIN, partition_of_queue, waits::MAX_WARNINGS};
 use crate::{Found, ask_each, routing::lookup::partitions_of};
 use imprint_client::records_of;
 use imprint_node_base::{
@@ -87,7 +82,7 @@ impl Queues {
     async fn reliances(&self, topic: &TopicRecord, context: &CallContext) -> Vec<Reliance> {
         let state = self.node.controller();
         let mut ordered = BTreeSet::new();
-        for (group, name) in named_topics(&state) {
+        for (group, name) in state.named_topics() {
             if name == topic.name && self.wants_order(group) {
                 ordered.insert(group.to_owned());
             }

@@ -1,7 +1,7 @@
 //! Looks up in a partition's log how far a queue's messages are due, and whether retention is about to overtake the queue.
 
 use super::{Queues, admin::ASK_WITHIN, waits::SHORT_RETENTION};
-use crate::Found;
+use crate::{Found, fetch::at_offset, routing::position::lasting_transaction};
 use imprint_node_base::request::CallContext;
 use imprint_node_state::{
     controller::settings::{COMPACTION, TopicSettings},
@@ -94,6 +94,28 @@ impl Queues {
             .or(is_old.then_some(NEAR_RETENTION_MS))
             .or(is_large.then_some(NEAR_RETENTION_BYTES));
         outlook
+    }
+
+    /// The transaction that holds up a reader at `offset`.
+    pub(super) async fn transaction_at(
+        &self,
+        found: &Found,
+        offset: u64,
+        context: &CallContext,
+    ) -> Option<v1::OpenTransaction> {
+        if !TopicSettings::of(&found.topic.settings).transactions {
+            return None;
+        }
+        let context = context.within(ASK_WITHIN);
+        let place = Box::pin(
+            self.router
+                .place_of(found, at_offset(offset), false, &context),
+        );
+        let place = tokio::time::timeout_at(context.deadline, place)
+            .await
+            .ok()?
+            .ok()?;
+        lasting_transaction(&place, self.clock.now_micros())
     }
 
     /// A position's offset, and the server time of its message if there is one.

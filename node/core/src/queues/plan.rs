@@ -209,6 +209,7 @@ pub(super) mod tests {
         backoff_ms: Vec::new(),
         pauses_abandoned: true,
         keeps_exhausted: false,
+        trims_kept: false,
     };
 
     /// A batch for each range, in a log that ends at `end`.
@@ -263,6 +264,7 @@ pub(super) mod tests {
             runs,
             pause_ms: None,
             default_backoff_ms: Vec::new(),
+            keeps_rejected: false,
         });
         assert_eq!(queue.apply(&acks, &RULES, 0).refusal, None);
     }

@@ -210,12 +210,13 @@ impl Queues {
         }
     }
 
+    /// Also says whether the queue would start earlier if the log did.
     pub(super) async fn start_offset(
         &self,
         group: &str,
         found: &Found,
         native_defaults: bool,
-    ) -> Result<u64, Failure> {
+    ) -> Result<(u64, bool), Failure> {
         let context = &CallContext::node(READ_WITHIN);
         // The group's configs may have been set a moment ago, through another node.
         self.router.catch_up_with_controller(context).await?;
@@ -235,22 +236,33 @@ impl Queues {
                     .map_or(At::Last(0), At::TimestampUs)
             }
             ShareStart::ByDuration(age) => {
-                let age_us = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
-                let since_us = self.clock.now_micros().saturating_sub(age_us);
-                let first = self.fetch.offset_of_record_time(found, since_us, context);
-                return Box::pin(first).await;
+                let first = self.first_within(age, found, context).await?;
+                let log = self.log_bounds(found, context).await;
+                return Ok((first, log.is_some_and(|(start, _)| first <= start)));
             }
         };
         // The high watermark may be in the middle of a transaction.
         if at == At::Last(0) && isolation == Isolation::Committed {
-            return self.fetch.stable_end(found, context).await;
+            return Ok((self.fetch.stable_end(found, context).await?, false));
         }
         let position = v1::Position { at: Some(at) };
-        Ok(self
-            .router
-            .place_of(found, position, true, context)
-            .await?
-            .offset)
+        let place = self.router.place_of(found, position, true, context).await?;
+        Ok((
+            place.offset,
+            at != At::Last(0) && place.offset == place.start,
+        ))
+    }
+
+    /// The first record that is at most this old by its own timestamp.
+    pub(super) async fn first_within(
+        &self,
+        age: Duration,
+        found: &Found,
+        context: &CallContext,
+    ) -> Result<u64, Failure> {
+        let age_us = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
+        let since_us = self.clock.now_micros().saturating_sub(age_us);
+        Box::pin(self.fetch.offset_of_record_time(found, since_us, context)).await
     }
 
     /// Reads from any replica.

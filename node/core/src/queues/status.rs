@@ -1,8 +1,10 @@
 //! What descriptions and metrics show of a queue.
 
 use super::Queues;
-use imprint_node_state::queues::{Blockage, Kept, Outlook, Phase, Queue, Span};
-use std::{ops::Range, time::Duration};
+use imprint_node_state::progress::Progress;
+use imprint_node_state::queues::{Blockage, Hold, Outlook, Phase, Queue, Span};
+use imprint_proto::v1::{self, Figure, Missing};
+use std::time::Duration;
 
 /// How much a description asks of the partitions' leaders.
 #[derive(Debug, Clone, Copy)]
@@ -16,16 +18,16 @@ pub enum QueueDetail {
 }
 
 /// One group's progress in one partition.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct QueueStatus {
+    /// As the coordinator has it.
+    pub state: Queue,
     pub topic: String,
     pub partition: u32,
     /// The first offset that is neither finished nor trimmed.
     pub start_offset: u64,
     /// 0 if that is not known.
     pub log_start: u64,
-    /// The finished offsets after `start_offset`.
-    pub finished: Vec<Range<u64>>,
     /// The partition's Raft term when the queue last grew; 0 if that is not known.
     pub term: u64,
     /// The high watermark; `None` if the partition's leader did not answer.
@@ -40,12 +42,10 @@ pub struct QueueStatus {
     pub rejected: u64,
     pub exhausted: u64,
     pub redeliveries: u64,
-    /// Exhausted and neither dead-lettered nor kept, or removed from the log while kept.
+    /// Exhausted and neither dead-lettered nor kept.
     pub dropped: u64,
     /// Exhausted, or behind such a message with their key. They wait for an operator, and are no part of the backlog.
     pub kept: u64,
-    /// Their offsets, and those of the retried ones that have yet to return.
-    pub kept_offsets: Kept,
     pub dead_letters_pending: u64,
     /// Why the last attempt to write dead letters failed.
     pub dead_letter_error: Option<String>,
@@ -60,13 +60,19 @@ pub struct QueueStatus {
     /// Those that are not in that count yet.
     pub overtaken: u64,
     pub warnings: Vec<String>,
+    /// No worker has asked for it, and `state` has only the log's start when the queue was given the topic.
+    pub is_unbegun: bool,
     pub is_ordered: bool,
     /// Every message that was begun is finished.
     pub is_drained: bool,
     /// Messages in the window that wait for an earlier one with their key.
-    pub blocked: u64,
+    pub blocked: Figure,
     /// The few offsets that block most, in that order.
     pub blockers: Vec<Blocker>,
+    pub blocker_count: u64,
+    /// With the time for which it has lasted at least.
+    pub hold: Option<(Hold, Duration)>,
+    pub open_transaction: Option<v1::OpenTransaction>,
 }
 
 /// An unfinished offset of an ordered queue.
@@ -84,14 +90,12 @@ impl QueueStatus {
         let log_start = outlook.map_or(0, |outlook| outlook.log.start);
         let start_offset = queue.start.max(log_start);
         let backlog = |end: u64| {
-            let done = queue.count(start_offset..end, |span| span.phase == Phase::Done);
-            end.saturating_sub(start_offset) - done + queue.kept.retried.count(log_start..end)
+            Progress::Queue(queue).needs(log_start..end) - queue.kept.resting.count(log_start..end)
         };
         let is_released = |span: &Span| span.phase == Phase::Available && span.deliveries > 0;
         let dead_letters_pending = queue.count(0..u64::MAX, Span::is_dead_letter);
-        let finished = queue.ranges().filter(|(_, span)| span.phase == Phase::Done);
         Self {
-            finished: finished.map(|(offsets, _)| offsets).collect(),
+            state: queue.clone(),
             topic: queue.topic.clone(),
             partition: queue.partition,
             start_offset,
@@ -105,9 +109,8 @@ impl QueueStatus {
             rejected: queue.rejected,
             exhausted: queue.exhausted,
             redeliveries: queue.redeliveries,
-            dropped: (queue.dropped).saturating_add(queue.kept.count(0..log_start)),
+            dropped: queue.dropped,
             kept: queue.kept.resting.count(log_start..u64::MAX),
-            kept_offsets: queue.kept.clone(),
             dead_letters_pending,
             dead_letter_error: dead_letter_error.filter(|_| dead_letters_pending > 0),
             waiting: queue.count(start_offset..u64::MAX, |span| span.phase == Phase::Waiting),
@@ -118,8 +121,8 @@ impl QueueStatus {
             warnings: Vec::from_iter(outlook.and_then(|outlook| outlook.risk).map(str::to_owned)),
             is_ordered: queue.is_ordered,
             is_drained: queue.spans.is_empty() && queue.kept.retried.is_empty(),
-            blocked: 0,
-            blockers: Vec::new(),
+            blocked: Figure::exact(0),
+            ..Self::default()
         }
     }
 
@@ -131,7 +134,21 @@ impl QueueStatus {
         let most = self
             .backlog
             .map_or(u64::MAX, |all| all.saturating_sub(begun));
-        self.blocked = blockage.blocked.min(most);
+        let (blocked, delayed) = (blockage.blocked.min(most), self.delayed.unwrap_or(0));
+        let uncounted = self.end_offset.map(|end| {
+            Progress::Queue(queue).needs(blockage.counted_to.max(self.start_offset)..end)
+        });
+        self.blocked = match blockage.counted_to {
+            _ if !queue.is_ordered
+                || blocked + delayed >= most
+                || uncounted.is_some_and(|count| count <= delayed) =>
+            {
+                Figure::exact(blocked)
+            }
+            0 => Figure::partial(blocked, Missing::NotSampled),
+            _ => Figure::partial(blocked, Missing::Cut),
+        };
+        self.blocker_count = blockage.blocker_count.max(blockage.blockers.len() as u64);
         self.blockers =
             Vec::from_iter(blockage.blockers.iter().map(|&(offset, blocked)| Blocker {
                 offset,
@@ -142,24 +159,16 @@ impl QueueStatus {
             .extend(blockage.stall(queue).or_else(|| blockage.full_window()));
     }
 
-    /// How many finished offsets a reset to `offset` replays, and how many unfinished or kept ones it skips.
-    pub(crate) fn effect_of_reset(&self, offset: u64) -> (u64, u64) {
-        let finished_in = |from: u64, to: u64| -> u64 {
-            let overlap = |own: &Range<u64>| own.end.min(to).saturating_sub(own.start.max(from));
-            self.finished.iter().map(overlap).sum()
-        };
-        let start = self.start_offset;
-        let passed = start.saturating_sub(offset) + finished_in(start.max(offset), u64::MAX);
-        (
-            passed.saturating_sub(self.kept_offsets.count(offset..u64::MAX)),
-            offset.saturating_sub(start) - finished_in(start, offset)
-                + self.kept_offsets.count(0..offset),
-        )
+    /// The removed offsets that stop its workers.
+    pub(crate) fn unaccepted_trimmed(&self) -> u64 {
+        self.state
+            .unaccepted_trimmed()
+            .saturating_add(self.overtaken)
     }
 
     /// The backlog without the waiting, the delayed and the blocked messages.
     pub fn due(&self) -> Option<u64> {
-        let not_due = self.waiting + self.delayed? + self.blocked;
+        let not_due = self.waiting + self.delayed? + self.blocked.value();
         Some(self.backlog?.saturating_sub(not_due))
     }
 }
@@ -175,12 +184,7 @@ impl Queues {
         (dead_letter_error, blockage): (Option<String>, Option<Blockage>),
     ) -> QueueStatus {
         let mut status = QueueStatus::new(queue, outlook, dead_letter_error);
-        if queue.is_ordered && blockage.is_none() && !status.is_drained && status.in_flight == 0 {
-            let warning = "blocked messages are not counted until a worker asks for messages";
-            status.warnings.push(warning.to_owned());
-        }
         let blockage = blockage.unwrap_or_default();
-        status.add_blockage(&blockage, queue);
         let Outlook {
             log,
             due_end,
@@ -196,6 +200,7 @@ impl Queues {
                 status.warnings.push(warning.to_owned());
             }
         }
+        status.add_blockage(&blockage, queue);
         let delayed = status.delayed.unwrap_or(0);
         let delay = next_due_us
             .filter(|_| delayed > 0)

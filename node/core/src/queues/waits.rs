@@ -1,18 +1,17 @@
 //! Compares a queue's waits with its topics' retention. This needs only settings, so it works before the first worker.
 
-use crate::{
-    configs::{GroupConfigs, ShareConfigs},
-    local::LocalNode,
-};
+use crate::{configs::ShareConfigs, local::LocalNode};
 use imprint_node_base::{
     access::{Resource, Right},
+    failure::{Failure, Reason},
     request::CallContext,
     support::units::format_duration,
 };
 use imprint_node_state::{
     controller::{
-        ControllerState, TopicRecord,
-        configs::{SHARE_DELAY, SHARE_TOPICS, items},
+        TopicRecord,
+        configs::{SHARE_START, SHARE_TOPICS, ShareStart, items},
+        settings::Settings,
     },
     retention::Retention,
 };
@@ -30,23 +29,43 @@ impl ShareConfigs {
         let retries = self.delivery_limit.saturating_sub(1);
         pauses.take(retries.into()).map(|pause| u64::from(*pause))
     }
+
+    /// The topic's retention, if its messages expire before their first delivery.
+    pub(crate) fn outlasted_retention(&self, topic: &TopicRecord) -> Option<Duration> {
+        let age_us = (!self.delay.is_zero()).then(|| Retention::of(&topic.settings).age_us)??;
+        Some(Duration::from_micros(age_us)).filter(|retention| *retention <= self.delay)
+    }
+
+    /// Refuses a worker that must not read the topic, or would never get a message of it.
+    pub(super) fn check_work(&self, topic: &TopicRecord) -> Result<(), Failure> {
+        self.check_topic(&topic.name)?;
+        let Some(retention) = self.outlasted_retention(topic) else {
+            return Ok(());
+        };
+        let (name, [retention, delay]) =
+            (&topic.name, [retention, self.delay].map(format_duration));
+        let message = format!(
+            "topic {name:?} keeps messages for {retention}, and the queue delays them by {delay}, so each would expire before it is \
+             due; lower the queue's --delay, or raise the topic's retention_ms"
+        );
+        Err(Failure::new(Reason::InvalidArgument, message))
+    }
 }
 
-/// Each queue with each topic that its settings name.
-pub(crate) fn named_topics(state: &ControllerState) -> impl Iterator<Item = (&str, &str)> {
-    let groups = state.sections.configs.groups.iter();
-    groups.flat_map(|(group, own)| {
-        let named = items(own.get(SHARE_TOPICS.name).map_or("", String::as_str));
-        named.map(move |topic| (group.as_str(), topic))
-    })
+/// The topics that a queue's own settings name.
+pub(crate) fn own_topics(own: &Settings) -> impl Iterator<Item = &str> {
+    items(own.get(SHARE_TOPICS.name).map_or("", String::as_str))
+}
+
+pub(crate) fn own_start(own: &Settings) -> Option<ShareStart> {
+    ShareStart::parse(own.get(SHARE_START.name)?)
 }
 
 impl LocalNode {
     /// The delay and all pauses together.
     pub(super) fn longest_wait(&self, group: &str) -> Duration {
-        let state = self.controller();
-        let delay = GroupConfigs::of(&state, &self.settings, group).duration(&SHARE_DELAY);
-        delay + Duration::from_millis(self.share_configs(group).pauses_ms().sum())
+        let configs = self.share_configs(group);
+        configs.delay + Duration::from_millis(configs.pauses_ms().sum())
     }
 
     /// The topic's retention, if a message of the queue can wait that long.
@@ -71,7 +90,8 @@ impl LocalNode {
         context: &CallContext,
     ) -> Vec<String> {
         let state = self.controller();
-        named_topics(&state)
+        state
+            .named_topics()
             .filter(|(group, name)| {
                 *name == topic.name
                     && self

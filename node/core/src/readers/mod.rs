@@ -10,7 +10,6 @@ pub use positions::{AskedTopic, Positions, Reader, ReadersQuery, ReadersReply};
 use super::{
     Base, Found, ask_each, forwarded,
     local::LocalNode,
-    queues::waits::named_topics,
     replicated::Host,
     routing::{
         Router,
@@ -120,7 +119,9 @@ fn configured_queues(
     state: &ControllerState,
     topics: &BTreeMap<String, AskedTopic>,
 ) -> BTreeSet<(String, String)> {
-    let asked = named_topics(state).filter(|(_, topic)| topics.contains_key(*topic));
+    let asked = state
+        .named_topics()
+        .filter(|(_, topic)| topics.contains_key(*topic));
     asked
         .map(|(queue, topic)| (topic.to_owned(), queue.to_owned()))
         .collect()

@@ -3,7 +3,7 @@
 //! A group or queue that reads a topic reads all its partitions. Where it has no position, it has read nothing.
 
 use crate::Found;
-use imprint_node_state::{consumer_groups::GroupsState, queues::QueuesState};
+use imprint_node_state::{consumer_groups::GroupsState, progress::Progress, queues::QueuesState};
 use imprint_proto::envelope;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -236,7 +236,6 @@ pub(super) fn of_groups(
     reply
 }
 
-/// A queue is at its first job that is not done: one that is delayed, held, paused, kept or waiting for its dead letter is still needed.
 pub(super) fn of_queues(
     state: &QueuesState,
     topics: &BTreeMap<String, AskedTopic>,
@@ -253,7 +252,7 @@ pub(super) fn of_queues(
         }
         for (topic, asked) in read {
             reply.started_queues.insert((topic.clone(), name.clone()));
-            let start = |_, id| Some(group.queues.get(&id)?.first_needed());
+            let start = |_, id| Some(Progress::Queue(group.queues.get(&id)?).first_needed());
             reply.add(asked, (Kind::Queue, name.as_str()), start);
         }
     }

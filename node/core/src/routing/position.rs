@@ -4,12 +4,16 @@ use super::leader::read_failure_at;
 use imprint_node_base::failure::Failure;
 use imprint_node_state::{
     backend::{LogOffsets, Replica},
+    forward::ops::PlaceState,
     retention::format,
 };
 use imprint_proto::v1::{self, position::At};
+use imprint_raft::journal::ProducerState;
 
 /// A time this little ahead may be clock skew.
 const SKEW_US: u64 = 60_000_000;
+/// A younger transaction is no reason why a reader stands still.
+const LASTING_MS: u64 = 2_000;
 
 /// Refuses a time that lies after every message, as one in the wrong unit does.
 pub(crate) fn check_not_future(field: &str, time_us: u64, now_us: u64) -> Result<(), Failure> {
@@ -67,4 +71,38 @@ pub(crate) async fn resolve_within(
             Ok(offset.clamp(start, commit.max(start)))
         }
     }
+}
+
+/// Whether offsets were removed from `offset` on, and all were transaction markers. Kafka's consumers commit before a marker, and
+/// have missed nothing when it expires. The log knows that of each producer's last marker.
+pub(crate) fn has_lost_only_markers(offset: u64, replica: &dyn Replica) -> bool {
+    let removed = offset..replica.offsets().start;
+    let is_marker = |one: &ProducerState| {
+        one.coordinator_term.is_some()
+            && one.transaction_start.is_none()
+            && removed.contains(&one.last_batch_offset)
+    };
+    !removed.is_empty()
+        && replica
+            .producer_states()
+            .into_iter()
+            .filter(is_marker)
+            .count() as u64
+            == removed.end - removed.start
+}
+
+/// The transaction at which a reader at this place stops, without its name.
+pub(crate) fn open_transaction(place: &PlaceState, now_us: u64) -> Option<v1::OpenTransaction> {
+    let (producer_id, first_offset) = place.open_transaction?;
+    Some(v1::OpenTransaction {
+        first_offset,
+        producer_id,
+        transactional_id: String::new(),
+        age_ms: now_us.saturating_sub(place.stamp_us?) / 1000,
+    })
+}
+
+/// The same, unless it has only just begun.
+pub(crate) fn lasting_transaction(place: &PlaceState, now_us: u64) -> Option<v1::OpenTransaction> {
+    open_transaction(place, now_us).filter(|open| open.age_ms >= LASTING_MS)
 }

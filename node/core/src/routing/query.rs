@@ -209,11 +209,25 @@ impl Router {
                 .map_err(|error| read_failure(replica, error))?,
             false => None,
         };
+        let is_held = lag_in.is_some()
+            && first < log.commit
+            && replica
+                .stable_offset(log.commit)
+                .is_some_and(|stable| stable <= first);
+        let open = is_held
+            .then(|| replica.producer_states())
+            .into_iter()
+            .flatten();
+        let open = open
+            .filter_map(|one| Some((one.transaction_start?, one.producer_id)))
+            .min();
         Ok(PlaceState {
             start: log.start,
             commit: log.commit,
             offset,
             stamp_us,
+            open_transaction: open.map(|(offset, producer_id)| (producer_id, offset)),
+            is_past_markers: position::has_lost_only_markers(offset, replica),
         })
     }
 

@@ -7,6 +7,7 @@ use imprint_node_state::{
     transactions::{self, Action, ProducerEpoch},
 };
 use imprint_proto::{envelope, envelope::Kind, envelope_union};
+use std::collections::BTreeSet;
 
 envelope! {
     /// A request to a partition's leader.
@@ -51,10 +52,13 @@ impl Act {
 envelope! {
     /// To the coordinator; the reply is a `ListTransactionsResponse`.
     #[derive(Debug, Clone, PartialEq)]
-    pub(crate) struct InspectTransactions: version 0, compat 0 {
+    pub(crate) struct InspectTransactions: version 1, compat 0 {
         id: String,
         /// Lists that many ids after `id`. `None` describes `id` itself.
         following: Option<u32>,
+        /// Unless empty: only the unfinished transactions of these producers.
+        #[since(1)]
+        producers: BTreeSet<u64> = BTreeSet::new(),
     }
 }
 

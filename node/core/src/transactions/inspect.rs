@@ -7,6 +7,7 @@ use super::{
 use crate::routing::{
     leader::confirm_leader,
     lookup::{Found, all_partitions, partitions_of},
+    query::ask_each,
 };
 use bytes::Bytes;
 use imprint_node_base::{
@@ -23,7 +24,11 @@ use imprint_proto::{
     v1::{self, TransactionState},
 };
 use prost::Message;
-use std::{ops::Bound, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+    time::Duration,
+};
 
 type Descriptions = Vec<v1::TransactionDescription>;
 
@@ -58,6 +63,37 @@ impl Transactions {
         all.sort_by(|a, b| a.transactional_id.cmp(&b.transactional_id));
         all.truncate(count as usize);
         Ok(all)
+    }
+
+    /// By producer, the ids of their unfinished transactions that the caller may describe.
+    pub(crate) async fn ids_of(
+        &self,
+        producers: BTreeSet<u64>,
+        context: &CallContext,
+    ) -> BTreeMap<u64, String> {
+        let query = InspectTransactions {
+            id: String::new(),
+            following: None,
+            producers,
+        };
+        let places = self.places();
+        let replies = ask_each(
+            places
+                .iter()
+                .map(|place| self.ask_about(place, query.clone(), context)),
+        )
+        .await;
+        let all = replies
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|one| (one.producer_id, one.transactional_id));
+        all.filter(|(_, id)| {
+            self.node
+                .access
+                .may(context, Right::Describe, Resource::TransactionalId(id))
+        })
+        .collect()
     }
 
     /// The ids that this node coordinates.
@@ -99,10 +135,21 @@ impl Transactions {
         following: Option<u32>,
         context: &CallContext,
     ) -> Result<Descriptions, Failure> {
-        let request = TransactionRequest::Inspect(InspectTransactions {
+        let query = InspectTransactions {
             id: id.to_owned(),
             following,
-        });
+            producers: BTreeSet::new(),
+        };
+        self.ask_about(place, query, context).await
+    }
+
+    async fn ask_about(
+        &self,
+        place: &Found,
+        query: InspectTransactions,
+        context: &CallContext,
+    ) -> Result<Descriptions, Failure> {
+        let request = TransactionRequest::Inspect(query);
         let reply = v1::ListTransactionsResponse::decode(self.ask(place, request, context).await?);
         Ok(reply.map_err(Failure::internal)?.transactions)
     }
@@ -116,6 +163,13 @@ impl Transactions {
         let coordinator = self.coordinator(log)?;
         confirm_leader(coordinator.log.replica.as_ref(), context.deadline).await?;
         let transactions = coordinator.shard.read(|state| match query.following {
+            _ if !query.producers.is_empty() => {
+                let unfinished = state.open().chain(state.decided());
+                unfinished
+                    .filter(|(_, one)| query.producers.contains(&one.producer.id))
+                    .map(|(id, one)| self.summary(id, one))
+                    .collect()
+            }
             Some(count) => {
                 let after = state
                     .record()

@@ -167,6 +167,8 @@ impl UserAdmin {
             has_password: user.password.is_some(),
             write_bytes_per_second: user.write_quota,
             read_bytes_per_second: user.read_quota,
+            write_quota_in_force: users.quota_in_force(name, None).0,
+            read_quota_in_force: users.quota_in_force(name, None).1,
             tokens: tokens.remove(name.as_str()).unwrap_or_default(),
         });
         Ok(v1::ListUsersResponse {

@@ -40,6 +40,7 @@ pub fn known_end(partition: &v1::GroupPartition) -> Option<u64> {
     (partition.lag_messages.is_some() || partition.lacks_position).then_some(partition.end_offset)
 }
 
+/// What needs attention beside the causes of a [standstill](super::standstill).
 pub fn problems(group: &v1::GroupDescription) -> Vec<String> {
     let mut problems = Vec::new();
     if group.members.is_empty() {

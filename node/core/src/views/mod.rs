@@ -5,3 +5,4 @@
 pub mod group;
 pub mod health;
 pub mod queue;
+pub mod standstill;

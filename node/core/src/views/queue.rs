@@ -1,7 +1,6 @@
 //! A queue's totals, and what needs attention.
 
 use super::group::unlisted;
-use imprint_node_base::support::suggest::suggest;
 use imprint_proto::v1::{self, Figure, Missing};
 
 /// Sums over the partitions of a queue, in messages.
@@ -12,6 +11,8 @@ pub struct Totals {
     pub redeliveries: Figure,
     pub waiting: Figure,
     pub blocked: Figure,
+    /// The offsets that block those.
+    pub blockers: Figure,
     pub kept: Figure,
 }
 
@@ -40,9 +41,20 @@ impl Totals {
             in_flight: of_state(|one| one.in_flight),
             redeliveries: of_state(|one| one.redeliveries),
             waiting: of_state(|one| one.waiting),
-            blocked: of_state(|one| one.blocked),
+            blocked: known_part(sum(hidden, &|one| {
+                Figure::at_least(one.blocked, one.blocked_missing())
+            })),
+            blockers: of_state(|one| one.blocker_count.max(one.blockers.len() as u64)),
             kept: of_state(|one| one.kept),
         }
+    }
+}
+
+/// The messages that are blocked, where "at least 0" would say nothing.
+fn known_part(figure: Figure) -> Figure {
+    match figure.missing() {
+        Missing::NotSampled | Missing::Cut => Figure::partial(figure.value(), figure.missing()),
+        _ => figure,
     }
 }
 
@@ -60,6 +72,7 @@ pub fn next_due_ms(queue: &v1::QueueDescription) -> Option<u64> {
         .min()
 }
 
+/// What needs attention beside the causes of a [standstill](super::standstill).
 pub fn problems(queue: &v1::QueueDescription) -> Vec<String> {
     let mut problems = Vec::new();
     let totals = Totals::of(queue);
@@ -77,36 +90,10 @@ pub fn problems(queue: &v1::QueueDescription) -> Vec<String> {
                 .iter()
                 .map(|warning| format!("{name}: {warning}")),
         );
-        if one.trimmed > 0 {
-            let count = one.trimmed;
-            problems.push(format!(
-                "{count} unfinished message(s) of {name} were removed by retention or a trim"
-            ));
-        }
-        if let Some(first) = one.first_kept_offset.filter(|_| one.kept > 0) {
-            let (count, retry) = (
-                one.kept,
-                suggest("group retry").arg(&queue.group).to_string(),
-            );
-            let behind = if one.ordered {
-                ", or behind such a message with their key"
-            } else {
-                ""
-            };
-            problems.push(format!(
-                "{count} message(s) of {name}, from offset {first}, are kept after too many failed deliveries{behind}; `{retry}` delivers them again"
-            ));
-        }
         if one.dropped > 0 {
             let count = one.dropped;
             problems.push(format!(
                 "{count} message(s) of {name} were dropped at the delivery limit, or removed from the topic while they were kept"
-            ));
-        }
-        if !one.dead_letter_error.is_empty() {
-            let (count, why) = (one.dead_letters_pending, &one.dead_letter_error);
-            problems.push(format!(
-                "{count} dead letter(s) of {name} cannot be written: {why}"
             ));
         }
     }

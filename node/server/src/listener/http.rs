@@ -70,6 +70,12 @@ pub fn pages(core: Arc<Core>) -> Router {
         .with_state(core)
 }
 
+pub(super) fn has_credentials(request: &Parts) -> bool {
+    let client = request.extensions.get::<ConnectInfo<Client>>();
+    request.headers.contains_key(header::AUTHORIZATION)
+        || client.is_some_and(|info| info.0.0.certificate().is_some())
+}
+
 /// The context of a request's client, who is authenticated if it has credentials or needs them.
 pub(super) async fn log_in(
     core: &Core,

@@ -13,6 +13,9 @@ use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
 
+/// A shorter one misses the clients that send in bursts.
+const WINDOW_MS: u32 = 10_000;
+const FIRST_WINDOW_MS: u32 = 2_000;
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 
 #[derive(Debug, Args)]
@@ -35,9 +38,9 @@ pub struct TopArgs {
     /// Rows of each ranking
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = units::count::<1_000_000>)]
     limit: u32,
-    /// How long each measurement takes, from 100ms to 10s
-    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = interval_ms)]
-    interval: u32,
+    /// How long each measurement takes, from 100ms to 10s [default: 10s, after a first one of 2s on a terminal]
+    #[arg(long, value_name = "TIME", value_parser = interval_ms)]
+    interval: Option<u32>,
     /// Stop after this many measurements [default: never on a terminal, otherwise 1]
     #[arg(long, short = 'n', value_name = "N", value_parser = units::count::<1_000_000>)]
     count: Option<u32>,
@@ -68,13 +71,18 @@ pub async fn run(context: &Context, args: TopArgs) -> Result<(), CliError> {
         filter: Some(args.filter.into()),
         order: ClientOrder::from(args.sort).into(),
         limit: args.limit,
-        window_ms: args.interval,
         include_ended: true,
         ..Default::default()
     };
-    for _ in 0..rounds {
+    for round in 0..rounds {
+        let usual_ms = if round == 0 && is_terminal && rounds > 1 {
+            FIRST_WINDOW_MS
+        } else {
+            WINDOW_MS
+        };
         let asks = args.by.iter().map(|by| {
             let mut request = request.clone();
+            request.window_ms = args.interval.unwrap_or(usual_ms);
             request.set_group_by(ClientGrouping::from(*by));
             admin.list_clients(request)
         });

@@ -4,7 +4,7 @@
 //! command has handled, once the command's output has reached the reader.
 
 use super::exec::{Failure, HANDLING_MARGIN, Handler};
-use super::range;
+use super::range::{self, End};
 use super::sink::Sink;
 use super::write::Style;
 use crate::cli::args::ConsumeArgs;
@@ -116,8 +116,9 @@ pub(super) async fn run(
     let topics: Vec<&str> = args.topics.iter().map(String::as_str).collect();
     // The member waits for `ends` and delivers up to `limits`, which are read after them. With one reading for both, two members
     // that start together could each wait for a message that the other does not deliver.
-    let ends = find_ends(context, args, group).await?;
-    let limits = find_ends(context, args, group).await?;
+    let mut held = range::Held::default();
+    let ends = find_ends(context, args, group, Some(&mut held)).await?;
+    let limits = find_ends(context, args, group, None).await?;
     let reporter = Arc::new(Reporter::default());
     let options = options(args, Arc::clone(&reporter));
     let joining = context.client.group_consumer(group, &topics, options);
@@ -149,35 +150,25 @@ pub(super) async fn run(
     }
     if let Err(error) = &ended
         && error.call().is_some_and(|call| call.trimmed().is_some())
-        && let Ok(Some(total)) = describe_trimmed(&context.client, group, &topics).await
+        && let Ok(Some(total)) = describe_trimmed(&context.client, group, args).await
     {
         return Err(CliError::Trimmed(total));
     }
-    ended.and(closed)
+    ended.and_then(|end| closed.and(held.check(end)))
 }
 
 /// What the group has missed in all its partitions, since reading fails at the first. `None` if the committed offsets show nothing.
 async fn describe_trimmed(
     client: &Client,
     group: &str,
-    topics: &[&str],
+    args: &ConsumeArgs,
 ) -> Result<Option<String>, CliError> {
-    let mut starts = BTreeMap::new();
-    for topic in topics {
-        for log in client.offsets(topic, &[], None).await? {
-            starts.insert(TopicPartition::new(topic, log.partition), log.start_offset);
-        }
-    }
-    let names = Vec::from_iter(starts.keys().cloned());
-    let (mut count, mut partitions) = (0, 0);
-    for committed in client.groups().committed(group, &names).await? {
-        let start = starts.get(&TopicPartition::new(&committed.topic, committed.partition));
-        let missed = start.map_or(0, |start| start.saturating_sub(committed.next_offset));
-        count += missed;
-        partitions += u32::from(missed > 0);
-    }
+    let mut partitions = client.groups().describe(group).await?.partitions;
+    partitions.retain(|one| one.removed_unread > 0 && args.topics.contains(&one.topic));
+    let count: u64 = partitions.iter().map(|one| one.removed_unread).sum();
+    let (partitions, accept) = (partitions.len(), super::accepting_loss(group, args));
     Ok((count > 0).then(|| {
-        format!("retention or a trim removed {count} offset(s) in {partitions} partition(s) before group {group} had read them")
+        format!("retention or a trim removed {count} offset(s) in {partitions} partition(s) before group {group} had read them; {accept}")
     }))
 }
 
@@ -205,6 +196,7 @@ async fn find_ends<'a>(
     context: &'a Context,
     args: &'a ConsumeArgs,
     group: &'a str,
+    mut held: Option<&mut range::Held>,
 ) -> Result<Option<Vec<Ends<'a>>>, CliError> {
     if !args.exit_at_end {
         return Ok(None);
@@ -212,7 +204,7 @@ async fn find_ends<'a>(
     let mut ends = Vec::new();
     for topic in &args.topics {
         ends.push(Ends {
-            offsets: range::until(context, args, topic).await?,
+            offsets: range::until(context, args, topic, held.as_deref_mut()).await?,
             topic,
             group,
             client: &context.client,
@@ -246,14 +238,14 @@ async fn copy(
     style: &Style,
     reporter: &Reporter,
     out: &mut Sink<'_>,
-) -> Result<(), CliError> {
+) -> Result<End, CliError> {
     let (wanted, mut handled_count) = (args.count.unwrap_or(u64::MAX), 0);
     loop {
         // Nobody waits for one that was given up.
         let done = handled_count + reporter.given_up.load(Ordering::Relaxed);
         let left = wanted.saturating_sub(done);
         if left == 0 {
-            return Ok(());
+            return Ok(End::Count);
         }
         let most = match handler {
             Some(_) => 1,
@@ -262,7 +254,7 @@ async fn copy(
         *batch = match (ends, args.count) {
             (Some(ends), _) => match next(reader, most, ends).await? {
                 Some(batch) => batch,
-                None => return Ok(()),
+                None => return Ok(End::Offsets),
             },
             (None, Some(_)) => reader.next_batch_within(most, LOOK_EVERY).await?,
             (None, None) => reader.next_batch(most).await?,

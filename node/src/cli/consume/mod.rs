@@ -22,6 +22,7 @@ use super::output::{self, say};
 use super::time::{StartAt, now_micros};
 use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt, stream::SelectAll};
 use imprint_client::{ConsumeError, ConsumerOptions, Fetched, ReadOptions};
+use imprint_node_base::support::suggest::suggest;
 use sink::Sink;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -81,6 +82,18 @@ pub async fn run(context: &Context, mut args: ConsumeArgs) -> Result<(), CliErro
     }
 }
 
+/// The way on after messages of these topics were removed.
+fn accepting_loss(reader: &str, args: &ConsumeArgs) -> String {
+    let command = suggest("group accept-loss").arg(reader);
+    match &args.topics[..] {
+        [topic] => format!(
+            "`{}` gives them up, and changes nothing else",
+            command.arg(topic)
+        ),
+        _ => format!("`{command}` gives up all that it has lost in any topic"),
+    }
+}
+
 /// Has an error about removed messages name the flag that skips them, instead of the client's option.
 fn name_trimmed(error: CliError) -> CliError {
     match error.call().filter(|call| call.trimmed().is_some()) {
@@ -98,9 +111,10 @@ async fn copy(
     if args.count == Some(0) {
         return Ok(());
     }
-    let (mut consumers, mut unconfirmed_at) = (SelectAll::new(), None);
+    let (mut consumers, mut unconfirmed_at, mut held) =
+        (SelectAll::new(), None, range::Held::default());
     for topic in &args.topics {
-        let (options, unconfirmed) = options(context, args, topic).await?;
+        let (options, unconfirmed) = options(context, args, topic, &mut held).await?;
         unconfirmed_at = unconfirmed_at.or(unconfirmed);
         let consumer = context.client.consumer(topic, options).await?;
         consumers.push(consumer.map_ok(move |fetched| (topic, fetched)));
@@ -142,7 +156,7 @@ async fn copy(
         }
     }
     match unconfirmed_at {
-        None => Ok(()),
+        None => held.check(range::End::Offsets),
         Some(node) => Err(CliError::Incomplete(format!(
             "the output may be incomplete: no leader confirms the commit offset of node {node}"
         ))),
@@ -154,8 +168,9 @@ async fn options(
     context: &Context,
     args: &ConsumeArgs,
     topic: &str,
+    held: &mut range::Held,
 ) -> Result<(ConsumerOptions, Option<u64>), CliError> {
-    let found = range::find(context, args, topic).await?;
+    let found = range::find(context, args, topic, held).await?;
     if let StartAt::Offset(from) = args.from {
         check_within(context, args, topic, from, &found.until).await?;
     }
@@ -258,7 +273,7 @@ async fn next<T>(
             out.flush()?;
             let waited = timeout_at(progressed + patience, consumer.next()).await;
             waited.map_err(|_| {
-                let what = "the replica has not caught up with the end offset";
+                let what = "the replica has not caught up with the end offset, or an open transaction holds that back";
                 CliError::NotInTime(format!("{what}: nothing new within {patience:?}"))
             })?
         }

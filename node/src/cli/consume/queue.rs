@@ -4,7 +4,7 @@
 //! wait or a command, but never an acknowledgement. That also takes the next messages, which are given back if the worker ends first.
 
 use super::exec::{Failure, HANDLING_MARGIN, Handler};
-use super::range;
+use super::range::{self, End};
 use super::sink::Sink;
 use super::write::Style;
 use crate::cli::args::{ConsumeArgs, OnTrimmed};
@@ -51,7 +51,10 @@ pub(super) async fn run(
         None => None,
     };
     let mut stop = Stop::new();
-    let ends = stop.or(Ends::find(context, args, queue)).await??;
+    let mut held = range::Held::default();
+    let ends = stop
+        .or(Ends::find(context, args, queue, &mut held))
+        .await??;
     let topics = Vec::from_iter(args.topics.iter().map(String::as_str));
     let mut options = WorkerOptions::default();
     options.on_trimmed = super::on_trimmed(args);
@@ -75,7 +78,7 @@ pub(super) async fn run(
             with_causes(&error)
         ));
     }
-    ended
+    ended.and_then(|end| held.check(end))
 }
 
 /// A signal, or the end of stdout's reader.
@@ -107,7 +110,7 @@ struct Session<'a> {
     args: &'a ConsumeArgs,
     worker: Worker,
     stop: Stop,
-    /// The count of trimmed messages in the last warning.
+    /// The last count of trimmed messages.
     trimmed: u64,
 }
 
@@ -118,7 +121,7 @@ impl Session<'_> {
         mut ends: Option<Ends<'_>>,
         style: &Style,
         out: &mut Sink<'_>,
-    ) -> Result<(), CliError> {
+    ) -> Result<End, CliError> {
         let mut left = self.args.count.unwrap_or(u64::MAX);
         while left > 0 {
             let at_once = if handler.is_some() { 1 } else { AT_ONCE };
@@ -152,18 +155,19 @@ impl Session<'_> {
             if let Some(ends) = ends.as_mut().filter(|_| may_be_done)
                 && self.stop.or(ends.are_reached()).await??
             {
-                return self.check_nothing_lost(ends);
+                return self.check_nothing_lost(ends).map(|()| End::Offsets);
             }
         }
-        let Some(ends) = &mut ends else { return Ok(()) };
+        let Some(ends) = &mut ends else {
+            return Ok(End::Count);
+        };
         self.stop.or(ends.are_reached()).await??;
-        self.check_nothing_lost(ends)
+        self.check_nothing_lost(ends).map(|()| End::Count)
     }
 
     fn check_nothing_lost(&mut self, ends: &Ends<'_>) -> Result<(), CliError> {
         self.check_trimmed(ends.trimmed)?;
-        let [dropped, kept] =
-            [ends.dropped, ends.kept].map(|(start, last)| last.saturating_sub(start));
+        let (dropped, kept) = (ends.dropped.1.saturating_sub(ends.dropped.0), ends.kept);
         let retry = suggest("group retry").arg(self.queue);
         let keep = suggest("group configure")
             .arg(self.queue)
@@ -176,11 +180,13 @@ impl Session<'_> {
     }
 
     fn check_trimmed(&mut self, count: u64) -> Result<(), CliError> {
-        if count > self.trimmed {
-            self.trimmed = count;
+        if count > std::mem::replace(&mut self.trimmed, count) {
             match self.args.on_trimmed {
-                OnTrimmed::Fail => return Err(trimmed_error(count)),
-                _ => say(&format!("warning: {}", trimmed_error(count))),
+                OnTrimmed::Fail => return Err(trimmed_error(self.queue, self.args, count)),
+                _ => say(&format!(
+                    "warning: {}",
+                    trimmed_error(self.queue, self.args, count)
+                )),
             }
         }
         Ok(())
@@ -198,7 +204,10 @@ impl Session<'_> {
                     self.stop.or(sleep(PAUSE_AFTER_FAILURE)).await?;
                 }
                 Err(error) => {
-                    return Err(error.trimmed().map_or_else(|| error.into(), trimmed_error));
+                    return Err(error.trimmed().map_or_else(
+                        || error.into(),
+                        |count| trimmed_error(self.queue, self.args, count),
+                    ));
                 }
                 Ok(jobs) => return Ok(jobs),
             }
@@ -330,9 +339,10 @@ impl Session<'_> {
     }
 }
 
-fn trimmed_error(count: u64) -> CliError {
+fn trimmed_error(queue: &str, args: &ConsumeArgs, count: u64) -> CliError {
+    let accept = super::accepting_loss(queue, args);
     CliError::Trimmed(format!(
-        "{count} unfinished message(s) of the queue were removed by retention or a trim; `imprint group reset QUEUE TOPIC --shift-by 0` clears this count, and also forgets which later messages are finished"
+        "{count} unfinished message(s) of the queue were removed by retention or a trim; {accept}"
     ))
 }
 
@@ -363,8 +373,8 @@ struct Ends<'a> {
     has_warned: bool,
     /// What the queue had dropped in these topics at the start, and at the last look.
     dropped: (u64, u64),
-    /// The same for what it keeps.
-    kept: (u64, u64),
+    /// What it kept of them at the last look, in the partitions where that begins before the end.
+    kept: u64,
     /// The trimmed messages of these topics at the last look.
     trimmed: u64,
     /// How long to wait for messages before the next look.
@@ -376,13 +386,14 @@ impl<'a> Ends<'a> {
         context: &Context,
         args: &ConsumeArgs,
         queue: &'a str,
+        held: &mut range::Held,
     ) -> Result<Option<Self>, CliError> {
         if !args.exit_at_end {
             return Ok(None);
         }
         let mut offsets = BTreeMap::new();
         for topic in &args.topics {
-            for (partition, end) in range::until(context, args, topic).await? {
+            for (partition, end) in range::until(context, args, topic, Some(held)).await? {
                 offsets.insert(TopicPartition::new(topic, partition), end);
             }
         }
@@ -393,15 +404,12 @@ impl<'a> Ends<'a> {
             queue,
             has_warned: false,
             dropped: (0, 0),
-            kept: (0, 0),
+            kept: 0,
             next_check: SHORT_POLL,
             trimmed: 0,
         };
         match ends.queues.describe(queue).await {
-            Ok(described) => {
-                ends.dropped.0 = ends.total(&described.partitions, |one| one.dropped);
-                ends.kept.0 = ends.total(&described.partitions, |one| one.kept);
-            }
+            Ok(described) => ends.dropped.0 = ends.total(&described.partitions, |one| one.dropped),
             // Joining reports what matters of this.
             Err(error) if !error.is_transient() => {}
             Err(error) => return Err(error.into()),
@@ -429,9 +437,17 @@ impl<'a> Ends<'a> {
             described => described?.partitions,
         };
         self.dropped.1 = self.total(&partitions, |one| one.dropped);
-        self.kept.1 = self.total(&partitions, |one| one.kept);
-        // A retry has taken some back.
-        self.kept.0 = self.kept.0.min(self.kept.1);
+        let is_before_end = |one: &&v1::QueuePartition| {
+            one.first_kept_offset.as_ref()
+                < self
+                    .offsets
+                    .get(&TopicPartition::new(&one.topic, one.partition))
+        };
+        self.kept = partitions
+            .iter()
+            .filter(is_before_end)
+            .map(|one| one.kept)
+            .sum();
         self.trimmed = self.total(&partitions, |one| one.trimmed);
         // While nothing is in flight, no message is finished before the next one is due.
         let idle = partitions.iter().filter(|one| one.backlog != Some(0));

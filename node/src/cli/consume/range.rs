@@ -5,12 +5,16 @@ use super::super::context::Context;
 use super::super::exit::CliError;
 use super::super::output::say;
 use super::super::time::{StartAt, now_micros};
-use imprint_client::{Position, ReadFrom, v1::PartitionOffsets};
+use imprint_client::v1::{self, PartitionOffsets};
+use imprint_client::{Client, ClientError, Isolation, PollOptions, Position, ReadFrom};
+use imprint_node_core::views::{group::named, standstill};
+use imprint_proto::batch::{StampedBatch, split_batches};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(50);
+const SAY_AFTER: Duration = Duration::from_secs(2);
 
 pub(super) fn named_node(args: &ConsumeArgs) -> Option<u64> {
     match args.at {
@@ -34,6 +38,7 @@ pub(super) async fn find(
     context: &Context,
     args: &ConsumeArgs,
     topic: &str,
+    held: &mut Held,
 ) -> Result<Found, CliError> {
     let count = match args.from {
         StartAt::End => Some(0),
@@ -57,7 +62,9 @@ pub(super) async fn find(
     if !has_end {
         return Ok(Found::default());
     }
-    let until = up_to(context, args, topic, &partitions, &ends).await?;
+    let mut until = up_to(context, args, topic, &partitions, &ends).await?;
+    held.await_outcomes(context, args, topic, &ends, &mut until)
+        .await?;
     let from = match count {
         Some(count) => from_end(context, args, topic, count, &ends, &until).await?,
         None => trimmed_ranges(context, args, topic, &partitions).await?,
@@ -69,15 +76,178 @@ pub(super) async fn find(
     })
 }
 
-/// Per partition the first offset not read, for a group.
+/// Per partition the first offset not read, for a group. With `held`, it waits for open transactions.
 pub(super) async fn until(
     context: &Context,
     args: &ConsumeArgs,
     topic: &str,
+    held: Option<&mut Held>,
 ) -> Result<BTreeMap<u32, u64>, CliError> {
     let partitions = partitions(context, args, topic).await?;
     let ends = ends(context, args, topic, &partitions).await?;
-    up_to(context, args, topic, &partitions, &ends).await
+    let mut until = up_to(context, args, topic, &partitions, &ends).await?;
+    if let Some(held) = held {
+        held.await_outcomes(context, args, topic, &ends, &mut until)
+            .await?;
+    }
+    Ok(until)
+}
+
+/// Open transactions, which hide acknowledged messages from a read that is to go to the end.
+#[derive(Default)]
+pub(super) struct Held {
+    /// For all topics together.
+    deadline: Option<Instant>,
+    /// Why the output lacks messages.
+    problem: Option<String>,
+}
+
+/// What a read has reached.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum End {
+    Count,
+    Offsets,
+}
+
+impl Held {
+    /// Raises `until` from the last stable offsets towards the high watermarks, as far as transactions end in time.
+    async fn await_outcomes(
+        &mut self,
+        context: &Context,
+        args: &ConsumeArgs,
+        topic: &str,
+        ends: &Ends,
+        until: &mut BTreeMap<u32, u64>,
+    ) -> Result<(), CliError> {
+        let limit = match args.to {
+            _ if ends.hidden_to.is_empty() || matches!(args.to, Some(StartAt::Last(_))) => {
+                return Ok(());
+            }
+            None | Some(StartAt::End) => None,
+            _ => Some(
+                up_to(
+                    context,
+                    args,
+                    topic,
+                    &Vec::from_iter(ends.hidden_to.keys().copied()),
+                    &Ends::default(),
+                )
+                .await?,
+            ),
+        };
+        let mut wanted = ends.hidden_to.clone();
+        for (partition, end) in &mut wanted {
+            *end = limit
+                .as_ref()
+                .and_then(|all| all.get(partition))
+                .map_or(*end, |to| (*to).min(*end));
+        }
+        let (client, began, mut has_said) = (&context.client, Instant::now(), false);
+        let deadline = *self
+            .deadline
+            .get_or_insert(began + client.options().deadline);
+        loop {
+            wanted.retain(|partition, end| until.get(partition) < Some(end));
+            let partitions = Vec::from_iter(wanted.keys().copied());
+            let is_late = Instant::now() >= deadline;
+            if partitions.is_empty() {
+                return Ok(());
+            }
+            if is_late || !has_said && began.elapsed() >= SAY_AFTER {
+                let open = client.open_transactions(topic, &partitions).await?;
+                for (partition, open) in &open {
+                    let end = wanted[partition];
+                    if let Ok(true) = hides_only_itself(client, topic, *partition, open, end).await
+                    {
+                        wanted.remove(partition);
+                    }
+                }
+                if wanted.len() < partitions.len() {
+                    continue;
+                }
+                let cause = open
+                    .first()
+                    .map_or("an open transaction".to_owned(), |(_, open)| {
+                        standstill::transaction(open)
+                    });
+                let count: u64 = wanted
+                    .iter()
+                    .map(|(partition, end)| end - until[partition])
+                    .sum();
+                let what = format!(
+                    "{count} offset(s) of {} wait for {cause}",
+                    named(partitions.iter().map(|at| (topic, *at)))
+                );
+                if is_late {
+                    self.problem.get_or_insert(what);
+                    return Ok(());
+                }
+                say(&format!("warning: {what}"));
+                has_said = true;
+            }
+            tokio::time::sleep(LOOK_AGAIN_AFTER * if has_said { 5 } else { 1 }).await;
+            for (partition, stable) in client.confirmed_ends(topic, &partitions).await? {
+                until.insert(partition, stable.min(wanted[&partition]));
+            }
+        }
+    }
+
+    /// Once all that could be read is out.
+    pub fn check(self, end: End) -> Result<(), CliError> {
+        self.problem
+            .filter(|_| end == End::Offsets)
+            .map_or(Ok(()), |what| {
+                Err(CliError::NotInTime(format!(
+                    "the output is incomplete: {what}"
+                )))
+            })
+    }
+}
+
+/// Whether the transaction is undecided, and has all offsets from its first to `end`. Then a reader misses nothing that was committed.
+async fn hides_only_itself(
+    client: &Client,
+    topic: &str,
+    partition: u32,
+    open: &v1::OpenTransaction,
+    end: u64,
+) -> Result<bool, ClientError> {
+    let (reader, mut next) = (
+        client.with_isolation(Isolation::Uncommitted),
+        open.first_offset,
+    );
+    while next < end {
+        let (from, options) = (next, PollOptions::default());
+        let reply = reader
+            .poll_stored(topic, partition, Position::Offset(from), options)
+            .await?;
+        for batch in split_batches(reply.batches) {
+            let is_own = |batch: &StampedBatch| {
+                batch
+                    .producer()
+                    .is_some_and(|stamp| stamp.producer_id == open.producer_id)
+            };
+            match batch
+                .ok()
+                .and_then(|bytes| StampedBatch::verify_unbound(bytes).ok())
+            {
+                _ if next >= end => break,
+                Some(batch) if is_own(&batch) => next = batch.next_offset(),
+                _ => return Ok(false),
+            }
+        }
+        if next == from {
+            return Ok(false);
+        }
+    }
+    // A commit is acknowledged before its markers are written. The last look rules out that this is the producer's next transaction.
+    let described = client
+        .transactions()
+        .describe(&open.transactional_id)
+        .await?;
+    let stable = client.confirmed_ends(topic, &[partition]).await?;
+    Ok(described.state() == v1::TransactionState::Open
+        && stable.get(&partition) == Some(&open.first_offset))
 }
 
 fn needs_ends(args: &ConsumeArgs) -> bool {
@@ -226,6 +396,8 @@ async fn up_to(
 #[derive(Default)]
 struct Ends {
     offsets: BTreeMap<u32, u64>,
+    /// The high watermarks of the partitions in which an open transaction keeps that below them.
+    hidden_to: BTreeMap<u32, u64>,
     unconfirmed_at: Option<u64>,
 }
 
@@ -237,13 +409,22 @@ async fn ends(
     partitions: &[u32],
 ) -> Result<Ends, CliError> {
     let client = &context.client;
-    let error = match client.confirmed_ends(topic, partitions).await {
-        Ok(offsets) => {
-            return Ok(Ends {
-                offsets,
-                unconfirmed_at: None,
-            });
-        }
+    let confirmed = async {
+        // These first, or messages that arrive in between would look hidden.
+        let mut hidden_to = client
+            .with_isolation(Isolation::Uncommitted)
+            .confirmed_ends(topic, partitions)
+            .await?;
+        let offsets = client.confirmed_ends(topic, partitions).await?;
+        hidden_to.retain(|partition, end| offsets.get(partition) < Some(end));
+        Ok::<_, ClientError>(Ends {
+            offsets,
+            hidden_to,
+            unconfirmed_at: None,
+        })
+    };
+    let error = match confirmed.await {
+        Ok(ends) => return Ok(ends),
         Err(error) => error,
     };
     let Some(node) = named_node(args).filter(|_| error.is_transient()) else {
@@ -258,6 +439,7 @@ async fn ends(
         offsets: offsets
             .map(|one| (one.partition, one.commit_offset))
             .collect(),
+        hidden_to: BTreeMap::new(),
         unconfirmed_at: Some(node),
     })
 }

@@ -6,8 +6,9 @@ use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, or_dash, table};
 use imprint_client::v1;
-use imprint_node_base::support::figure;
+use imprint_node_base::{finding, support::figure};
 use imprint_node_core::views::group::{self as view, known_end, millis, name_of, named, problems};
+use imprint_node_core::views::standstill::{of_group, with_problems};
 use serde_json::{Value, json};
 
 pub(super) async fn run(context: &Context, group: &str) -> Result<(), CliError> {
@@ -34,7 +35,7 @@ fn described(group: &v1::GroupDescription) -> String {
             imprint_node_base::support::escape::line(state.trim_end())
         ));
     }
-    for problem in problems(group) {
+    for problem in with_problems(&of_group(group), problems(group)) {
         text.push_str(&format!(
             "attention    {}\n",
             imprint_node_base::support::escape::line(&problem)
@@ -111,6 +112,7 @@ fn value(group: &v1::GroupDescription) -> Value {
             "member_id": member.member_id,
             "static_name": (!member.static_name.is_empty()).then_some(&member.static_name),
             "client": member.client,
+            "host": (!member.host.is_empty()).then_some(&member.host),
             "session_timeout_ms": member.session_timeout_ms,
             "last_heartbeat_ms": member.last_heartbeat_ms,
             "partitions": owned.collect::<Value>(),
@@ -128,6 +130,7 @@ fn value(group: &v1::GroupDescription) -> Value {
             "end_offset": known_end(one),
             "lag_messages": one.lag_messages,
             "lag_ms": one.lag_ms,
+            "removed_unread": known_end(one).map(|_| one.removed_unread),
         })
     });
     json!({
@@ -138,7 +141,8 @@ fn value(group: &v1::GroupDescription) -> Value {
         "kafka_state": (!group.kafka_state.is_empty()).then_some(&group.kafka_state),
         "kafka_protocol": (!group.kafka_protocol.is_empty()).then_some(&group.kafka_protocol),
         "lag": figure::to_json(view::lag(group)),
-        "problems": problems(group),
+        "problems": with_problems(&of_group(group), problems(group)),
+        "findings": finding::to_json(&of_group(group)),
         "members": members.collect::<Value>(),
         "partitions": partitions.collect::<Value>(),
     })

@@ -1,5 +1,6 @@
 //! `imprint group`.
 
+mod accept_loss;
 mod describe;
 mod queue;
 mod seek;
@@ -31,6 +32,8 @@ pub enum GroupCommand {
     Configure(queue::ConfigureArgs),
     /// Make a queue's messages that wait for a retry due now, and deliver its kept ones again; workers may be running
     Retry(queue::RetryArgs),
+    /// Let a consumer group or a queue go on without the messages that retention or a trim removed before it had finished them
+    AcceptLoss(queue::RetryArgs),
     /// Restart a queue's delivery at a position, creating the queue if needed; fails while it has workers
     Reset(seek::SeekArgs),
     /// Delete consumer groups or queues, with their committed offsets or delivery state; fails while they have members
@@ -53,6 +56,7 @@ pub async fn run(context: &Context, command: GroupCommand) -> Result<(), CliErro
         GroupCommand::Seek(args) => seek::run(context, args, seek::Kind::ConsumerGroup).await,
         GroupCommand::Configure(args) => queue::configure(context, args).await,
         GroupCommand::Retry(args) => queue::retry(context, args).await,
+        GroupCommand::AcceptLoss(args) => accept_loss::run(context, args).await,
         GroupCommand::Reset(args) => seek::run(context, args, seek::Kind::Queue).await,
         GroupCommand::Delete {
             groups,

@@ -9,10 +9,12 @@ use crate::cli::time::{StartAt, TimeSpec};
 use crate::cli::{topic::warn, units};
 use clap::{Args, ValueEnum};
 use imprint_client::v1::{self, queue_settings::Start};
+use imprint_node_base::finding;
 use imprint_node_base::support::{escape, figure, units::format_duration};
 use imprint_node_core::views::{
     group::{millis, name_of},
     queue::{Totals, next_due_ms, problems},
+    standstill::{of_queue, with_problems},
 };
 use imprint_node_state::controller::configs::{
     DELIVERY_LIMIT, Definition, LOCK_DURATION, MAX_DELAY_MS, MAX_IN_FLIGHT, Values, items,
@@ -50,7 +52,7 @@ pub struct ConfigureArgs {
     /// Copy rejected messages and those that are given up to this topic; '' sets none
     #[arg(long, value_name = "TOPIC")]
     dead_letter: Option<String>,
-    /// Without a dead-letter topic, whether a message that is given up is kept for `group retry` [default: keep]
+    /// Without a dead-letter topic, whether a message that is rejected or given up is kept for `group retry` [default: keep]
     #[arg(long, value_name = "ACTION", value_enum, ignore_case = true)]
     on_exhausted: Option<OnExhausted>,
     /// Where delivery starts in a partition that the queue has not read: start, end, or a time ago such as -1h
@@ -69,17 +71,17 @@ pub struct ConfigureArgs {
     ignored: Ignored,
 }
 
-/// `imprint group retry`.
+/// `imprint group retry` and `accept-loss`.
 #[derive(Debug, Args)]
 #[command(mut_arg("partition", |partition| partition.requires("topic")))]
 pub struct RetryArgs {
-    /// Queue
-    group: String,
+    /// Name
+    pub(super) group: String,
     /// Topic [default: all]
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    topic: Option<String>,
+    pub(super) topic: Option<String>,
     #[command(flatten)]
-    partitions: PartitionArgs,
+    pub(super) partitions: PartitionArgs,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -266,15 +268,24 @@ fn blockers_table(queue: &v1::QueueDescription) -> Option<String> {
     );
     all.sort_by_key(|(_, blocker)| Reverse(blocker.blocked));
     all.truncate(MAX_BLOCKERS);
+    let rest = match Totals::of(queue)
+        .blockers
+        .value()
+        .saturating_sub(all.len() as u64)
+    {
+        0 => String::new(),
+        more => format!("and {more} more offset(s) that block messages\n"),
+    };
     (!all.is_empty()).then(|| {
-        table! {
+        let table = table! {
             for (one, blocker) in &all,
             "TOPIC" => one.topic,
             "PARTITION" => one.partition,
             "BLOCKED" => blocker.blocked,
             "BEHIND OFFSET" => blocker.offset,
             "WHICH IS" => state_of(blocker),
-        }
+        };
+        table + &rest
     })
 }
 
@@ -301,7 +312,7 @@ fn described(queue: &v1::QueueDescription) -> String {
     }
     facts.extend(queue.settings.iter().flat_map(settings_facts));
     facts.extend(
-        problems(queue)
+        with_problems(&of_queue(queue), problems(queue))
             .into_iter()
             .map(|problem| ("attention", problem)),
     );
@@ -340,6 +351,7 @@ fn described(queue: &v1::QueueDescription) -> String {
 
 fn settings_facts(settings: &v1::QueueSettings) -> Vec<Fact> {
     let dead_letters = match (settings.dead_letter_topic(), settings.dead_letter_copies()) {
+        ("", _) if settings.keeps_rejected => "none; such messages are kept".to_owned(),
         ("", _) if on_exhausted(settings) == "keep" => {
             "none; exhausted messages are kept, rejected ones dropped".to_owned()
         }
@@ -451,6 +463,8 @@ fn value(queue: &v1::QueueDescription) -> Value {
             "dead_letters_pending": one.dead_letters_pending,
             "ordered": one.ordered,
             "blocked": one.blocked,
+            "blocked_missing": one.blocked_missing().words(),
+            "blocker_count": one.blocker_count,
             "blockers": blockers.collect::<Value>(),
         })
     });
@@ -459,16 +473,18 @@ fn value(queue: &v1::QueueDescription) -> Value {
         "queue": true,
         "coordinator_node": queue.coordinator_node,
         "backlog": totals.backlog.if_exact(),
-    "backlog_figure": figure::to_json(totals.backlog),
+        "backlog_figure": figure::to_json(totals.backlog),
         "in_flight": totals.in_flight.if_exact(),
         "redeliveries": totals.redeliveries.if_exact(),
         "waiting": totals.waiting.if_exact(),
         "delayed": totals.delayed.if_exact(),
-        "blocked": totals.blocked.if_exact(),
+        "blocked": totals.blocked.value,
+        "blocked_figure": figure::to_json(totals.blocked),
         "kept": totals.kept.if_exact(),
         "next_due_ms": next_due_ms(queue),
         "settings": queue.settings.as_ref().map(settings_value),
-        "problems": problems(queue),
+        "problems": with_problems(&of_queue(queue), problems(queue)),
+        "findings": finding::to_json(&of_queue(queue)),
         "members": members.collect::<Value>(),
         "partitions": partitions.collect::<Value>(),
     })

@@ -7,6 +7,7 @@ use imprint_client::Record;
 use imprint_node_base::support::scalars::scalar_text;
 use imprint_node_state::schema_codecs::{Decoded, Parts};
 use imprint_proto::batch::{HeaderKind, UserHeaderView};
+use imprint_proto::kafka::visit_headers;
 use serde::Serialize;
 use std::io::{self, Write};
 
@@ -68,13 +69,20 @@ impl Renderer {
     }
 }
 
-pub(super) fn write_header(out: &mut Vec<u8>, header: UserHeaderView<'_>) -> io::Result<()> {
+pub(super) fn write_header(
+    out: &mut Vec<u8>,
+    header: UserHeaderView<'_>,
+    is_null: bool,
+) -> io::Result<()> {
     let mut object = Object::open(out);
     object.put_bytes("key", header.key)?;
     if header.key_kind != HeaderKind::STRING {
         object.put_kind("key", header.key_kind)?;
     }
-    object.put_bytes("value", header.value)?;
+    match is_null {
+        true => object.put("value", "", &())?,
+        false => object.put_bytes("value", header.value)?,
+    }
     object.put_kind("value", header.value_kind)?;
     if let Some(text) = scalar_text(header.value_kind, header.value) {
         object.put("value", "_text", text.as_str())?;
@@ -157,17 +165,17 @@ impl<'a> Object<'a> {
     }
 
     fn put_headers(&mut self, record: &Record<'_>) -> io::Result<()> {
-        let mut headers = record.typed_headers();
-        let Some(first) = headers.next() else {
+        if record.typed_headers().next().is_none() {
             return Ok(());
-        };
-        let out = self.name("headers", "");
-        out.push(b'[');
-        write_header(out, first)?;
-        for header in headers {
-            out.push(b',');
-            write_header(out, header)?;
         }
+        let (out, mut before) = (self.name("headers", ""), b'[');
+        visit_headers(
+            || record.typed_headers(),
+            |header, is_null| {
+                out.push(std::mem::replace(&mut before, b','));
+                write_header(out, header, is_null)
+            },
+        )?;
         out.push(b']');
         Ok(())
     }

@@ -99,6 +99,8 @@ pub struct CreateArgs {
     /// Succeed if a topic already exists, leaving it unchanged; warns of settings that it lacks
     #[arg(long)]
     if_not_exists: bool,
+    #[command(flatten)]
+    ignored: Ignored,
 }
 
 /// `imprint topic alter`.
@@ -122,6 +124,8 @@ pub struct AlterArgs {
     /// Also change the partitioner where that breaks compaction or a queue's key order, or compact keys that have moved
     #[arg(long)]
     move_keys: bool,
+    #[command(flatten)]
+    ignored: Ignored,
 }
 
 /// `imprint topic delete`.
@@ -142,10 +146,10 @@ pub struct DeleteArgs {
 /// Runs a topic command.
 pub async fn run(context: &Context, command: TopicCommand) -> Result<(), CliError> {
     match command {
-        TopicCommand::Create(args) => create(context, &args).await,
+        TopicCommand::Create(args) => create(&args.ignored.apply_to(context), &args).await,
         TopicCommand::List => list(context).await,
         TopicCommand::Describe { name } => describe::run(context, &name).await,
-        TopicCommand::Alter(args) => alter(context, args).await,
+        TopicCommand::Alter(args) => alter(&args.ignored.apply_to(context), args).await,
         TopicCommand::Apply(args) => apply::run(context, args).await,
         TopicCommand::AddPartitions(args) => partitions::run(context, args).await,
         TopicCommand::Replicas(command) => super::moves::run_topic(context, command).await,

@@ -35,7 +35,7 @@ envelope! {
 envelope! {
     /// Adds a member, brings a known one up to date, or puts a static one in the place of the one before.
     #[derive(Debug, Clone, PartialEq)]
-    pub struct JoinGroup: version 0, compat 0 {
+    pub struct JoinGroup: version 1, compat 0 {
         group: String,
         member_id: String,
         /// Empty: none.
@@ -43,6 +43,9 @@ envelope! {
         client: String,
         session_timeout_ms: u32,
         topics: Vec<TopicFacts>,
+        /// Empty before logical version 10.
+        #[since(1)]
+        host: String = String::new(),
     }
 }
 

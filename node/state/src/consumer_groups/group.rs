@@ -23,6 +23,7 @@ pub struct Member {
     /// Empty: none.
     pub static_name: String,
     pub client: String,
+    pub host: String,
     pub session_timeout_ms: u32,
     /// Names of topics.
     pub reads: BTreeSet<String>,

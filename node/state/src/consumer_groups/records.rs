@@ -72,7 +72,7 @@ envelope! {
 
 envelope! {
     #[derive(Debug, Clone, PartialEq)]
-    pub struct MemberRecord: version 0, compat 0 {
+    pub struct MemberRecord: version 1, compat 0 {
         /// Stands for the member where partitions name it.
         number: u64,
         member_id: String,
@@ -84,6 +84,9 @@ envelope! {
         generation: u64,
         /// Ids that had the static name before.
         fenced: Vec<String>,
+        /// Empty before logical version 10.
+        #[since(1)]
+        host: String = String::new(),
     }
 }
 
@@ -122,6 +125,7 @@ pub(super) fn to_record(name: &str, group: &Group) -> GroupRecord {
         member_id: member.id.clone(),
         static_name: member.static_name.clone(),
         client: member.client.clone(),
+        host: member.host.clone(),
         session_timeout_ms: member.session_timeout_ms,
         reads: member.reads.iter().cloned().collect(),
         generation: member.generation,
@@ -179,6 +183,7 @@ pub(super) fn from_record(record: GroupRecord) -> Group {
             id: member.member_id,
             static_name: member.static_name,
             client: member.client,
+            host: member.host,
             session_timeout_ms: member.session_timeout_ms,
             reads: member.reads.into_iter().collect(),
             generation: member.generation,

@@ -119,7 +119,8 @@ pub fn feature_of(name: &str) -> Option<&'static str> {
 pub fn features(set: &Settings, unset: &[String]) -> BTreeSet<&'static str> {
     let of_names = set.keys().chain(unset).filter_map(|name| feature_of(name));
     let of_values = (CLEANUP_POLICY.of(set) == NONE).then_some(KAFKA_CONFIGS);
-    of_names.chain(of_values).collect()
+    let of_hash = (PARTITIONER.of(set) == "fnv1a").then_some(crate::version::FNV_PARTITIONER);
+    of_names.chain(of_values).chain(of_hash).collect()
 }
 
 /// Accepts 1 to 249 of `[a-zA-Z0-9._-]`, but neither "." nor "..".

@@ -54,13 +54,19 @@ envelope! {
 
 envelope! {
     /// A position's offset, with the log's start and high watermark.
-    #[derive(Debug, Clone, PartialEq)]
-    pub struct PlaceState: version 0, compat 0 {
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub struct PlaceState: version 1, compat 0 {
         start: u64,
         commit: u64,
         offset: u64,
         /// The timestamp of the first committed message at or after `offset`, if any.
         stamp_us: Option<u64>,
+        /// For a lag: that message begins the open transaction of this producer, at this offset.
+        #[since(1)]
+        open_transaction: Option<(u64, u64)> = None,
+        /// For a lag: the offsets from `offset` to `start` were only markers.
+        #[since(1)]
+        is_past_markers: bool = false,
     }
 }
 

@@ -3,6 +3,7 @@
 use super::Queue;
 use crate::failure::{Failure, Reason, Subreason};
 use imprint_proto::{envelope, envelope_enum, envelope_union};
+use std::collections::BTreeMap;
 
 envelope! {
     /// Edits the queues of one group. Each edit succeeds or fails as a whole.
@@ -21,7 +22,7 @@ envelope! {
 envelope! {
     /// The group's configs and the node's limit, as the proposer knew them.
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub struct QueueRules: version 4, compat 0 {
+    pub struct QueueRules: version 5, compat 0 {
         lock_us: u64,
         delivery_limit: u16,
         max_in_flight: u32,
@@ -43,6 +44,9 @@ envelope! {
         /// From logical version 9: an exhausted message that gets no dead letter is kept.
         #[since(4)]
         keeps_exhausted: bool = false,
+        /// From logical version 10: a kept message that the log removes counts as trimmed, and its key stays held.
+        #[since(5)]
+        trims_kept: bool = false,
     }
 }
 
@@ -100,6 +104,8 @@ envelope_union! {
         13 => Retry(RetryKept),
         14 => Fence(FenceQueues),
         15 => Erased(ErasedMessages),
+        16 => Expect(ExpectWorkers),
+        17 => AcceptTrimmed(AcceptTrimmed),
     }
 }
 
@@ -127,7 +133,7 @@ impl QueueCommand {
 
 envelope! {
     #[derive(Debug, Clone, PartialEq)]
-    pub struct PutQueue: version 1, compat 0 {
+    pub struct PutQueue: version 2, compat 0 {
         queue: Queue,
         /// Otherwise an existing queue stays as it is.
         replaces: bool,
@@ -135,6 +141,31 @@ envelope! {
         /// if its partition came later. `None` before logical version 5, and in a restore.
         #[since(1)]
         first_partition_id: Option<u64> = None,
+        /// The queue is to start at the log's start, as that was when it was given the topic. False before logical version 10.
+        #[since(2)]
+        reaches_back: bool = false,
+    }
+}
+
+envelope! {
+    /// Says which partitions a group's settings give it. From logical version 10.
+    #[derive(Debug, Clone, PartialEq)]
+    pub struct ExpectWorkers: version 0, compat 0 {
+        /// By partition id, the log's start if that is known. An earlier note of a partition stays. `None`: it has no topics.
+        starts: Option<BTreeMap<u64, Option<u64>>>,
+        /// Nothing happens if the group has been deleted.
+        renews: bool,
+    }
+}
+
+envelope! {
+    /// An operator gives up the unfinished offsets that the log has removed. From logical version 10.
+    #[derive(Debug, Clone, PartialEq)]
+    pub struct AcceptTrimmed: version 0, compat 0 {
+        /// The [`Queue::trimmed`] that they have seen.
+        total: u64,
+        /// For a partition that no worker has begun.
+        log_start: u64,
     }
 }
 
@@ -194,7 +225,7 @@ envelope! {
 
 envelope! {
     #[derive(Debug, Clone, PartialEq)]
-    pub struct Acknowledge: version 2, compat 0 {
+    pub struct Acknowledge: version 3, compat 0 {
         holder: u64,
         /// Ascending, without overlaps.
         runs: Vec<AckRun>,
@@ -204,6 +235,9 @@ envelope! {
         /// The backoff for its releases if the rules have none. Empty from a Kafka consumer, and before logical version 9.
         #[since(2)]
         default_backoff_ms: Vec<u32> = Vec::new(),
+        /// What it rejects is kept where an exhausted message would be. False from a Kafka consumer, and before logical version 10.
+        #[since(3)]
+        keeps_rejected: bool = false,
     }
 }
 
@@ -277,13 +311,19 @@ envelope! {
 
 envelope! {
     /// The dead letters of these ranges are committed.
-    #[derive(Debug, Clone, PartialEq)]
-    pub struct DeadLettered: version 1, compat 0 {
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub struct DeadLettered: version 2, compat 0 {
         ranges: Vec<(u64, u64)>,
         /// None was written, since the queue no longer has a topic for them, and the exhausted ones are to be kept. False before
         /// logical version 9.
         #[since(1)]
         keeps_exhausted: bool = false,
+        /// So are the rejected ones. False before logical version 10.
+        #[since(2)]
+        keeps_rejected: bool = false,
+        /// With `keeps_rejected` in an ordered queue, as in [`Claim`].
+        #[since(2)]
+        keys: Vec<(u64, u64)> = Vec::new(),
     }
 }
 

@@ -164,8 +164,16 @@ impl Kept {
 
 impl Queue {
     /// The log must have the offsets from here on.
-    pub fn first_needed(&self) -> u64 {
+    pub(crate) fn first_needed(&self) -> u64 {
         (self.kept.first()).map_or(self.start, |first| first.min(self.start))
+    }
+
+    /// How many of these offsets are not finished, or are kept.
+    pub(crate) fn needs(&self, offsets: Range<u64>) -> u64 {
+        let undelivered = offsets.end.saturating_sub(self.end().max(offsets.start));
+        undelivered
+            + self.count(offsets.clone(), |span| span.phase != Phase::Done)
+            + self.kept.count(offsets)
     }
 
     /// The first offset from `offset` on that is kept, or in flight and not finished.
@@ -224,12 +232,13 @@ impl Queue {
         count
     }
 
-    /// Only a claim knows keys, so it leaves those of possibly last deliveries here.
-    pub(super) fn note_last_keys(&mut self, claim: &Claim, offsets: Range<u64>) {
+    /// The state knows no keys, so a command leaves those of the messages that may be kept here.
+    pub(super) fn note_last_keys(&mut self, keys: &[(u64, u64)], offsets: Range<u64>) {
         for offset in offsets {
-            let found = claim.keys.binary_search_by_key(&offset, |(at, _)| *at);
-            let key = found.map_or(NO_KEY, |at| claim.keys[at].1);
-            self.kept.last_keys.insert(offset, key);
+            let found = keys.binary_search_by_key(&offset, |(at, _)| *at);
+            self.kept
+                .last_keys
+                .insert(offset, found.map_or(NO_KEY, |at| keys[at].1));
         }
     }
 

@@ -1,6 +1,6 @@
 //! Makes the delivery state a replicated state machine.
 
-use super::{EditOutcome, QueueAnswers, QueuesState, Report};
+use super::{EditOutcome, Hold, QueueAnswers, QueuesState, Report};
 use crate::{
     controller::{CommandError, CreateQueuesTopic, QUEUES_TOPIC, mutation::Mutation as _},
     replicated::{Creation, StateMachine},
@@ -27,6 +27,18 @@ pub struct Local {
     pub outlooks: Mutex<BTreeMap<(String, u64), Outlook>>,
     /// By group and partition id, for ordered queues.
     pub blockages: Mutex<BTreeMap<(String, u64), Report>>,
+    /// By group and partition id, as of the last survey.
+    pub standstills: Mutex<BTreeMap<(String, u64), Standstill>>,
+}
+
+/// What a survey remembers, to see at the next one whether a queue has moved.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Standstill {
+    pub hold: Option<Hold>,
+    /// [`Queue::finished`](super::Queue::finished).
+    pub finished: u64,
+    /// Since it last moved: when its blocked messages were counted, and the log's end from which on that is worth repeating.
+    pub counted: Option<(Instant, u64)>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -115,6 +127,7 @@ impl StateMachine for QueuesState {
         local.dead_letter_errors.lock().clear();
         local.outlooks.lock().clear();
         local.blockages.lock().clear();
+        local.standstills.lock().clear();
         local.anchor.lock().take().is_some()
     }
 }

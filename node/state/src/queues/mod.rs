@@ -32,9 +32,9 @@ mod tests;
 
 pub use command::*;
 
-pub use blockage::{Blockage, Report};
+pub use blockage::{Blockage, Hold, Report};
 pub use kept::{Kept, KeptSet};
-pub use machine::{LogExtent, Outlook};
+pub use machine::{LogExtent, Outlook, Standstill};
 pub use queue::{Phase, Queue, Span};
 pub use state::{GroupQueues, LastExchange, QueuesRecord, QueuesState};
 

@@ -45,10 +45,9 @@ impl Queue {
             && (self.spans_over(offsets)).all(|(_, span)| span.phase == Phase::Done)
     }
 
-    /// The first of `offsets` that is held or awaits its dead letter. Its removal from the log does not finish it.
+    /// The first of `offsets` that is held or awaits its dead letter.
     pub fn first_busy(&self, offsets: Range<u64>) -> Option<u64> {
-        let is_busy = |span: &Span| span.phase == Phase::Held || span.is_dead_letter();
-        let first = self.spans_over(offsets).find(|(_, span)| is_busy(span));
+        let first = self.spans_over(offsets).find(|(_, span)| span.is_busy());
         first.map(|(offset, _)| offset)
     }
 

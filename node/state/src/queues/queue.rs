@@ -44,7 +44,7 @@ envelope! {
 envelope! {
     /// Between two changes, neighbouring spans differ, the first is not done, and the last is not undelivered.
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub struct Queue: version 5, compat 0 {
+    pub struct Queue: version 6, compat 0 {
         topic: String,
         partition: u32,
         /// All offsets below it are done or kept.
@@ -65,8 +65,8 @@ envelope! {
         /// The partitions that the topic had when the group began to read it; 0 if that was before logical version 5.
         #[since(1)]
         known_partitions: u32 = 0,
-        /// Those of `exhausted` that got no dead letter and were not kept, counted from logical version 5; and kept messages that the
-        /// log has removed.
+        /// Those of `exhausted` that got no dead letter and were not kept, counted from logical version 5; and in version 9, kept
+        /// messages that the log has removed.
         #[since(1)]
         dropped: u64 = 0,
         /// Higher for a copy that a link has read later; [`LOCAL`] if the queue was opened, reset, moved or read here. 0 before logical
@@ -85,6 +85,9 @@ envelope! {
         /// Empty before logical version 9, and in a dispatcher's view.
         #[since(5)]
         kept: Kept = Kept::default(),
+        /// Those of `trimmed` that an operator has given up. 0 before logical version 10.
+        #[since(6)]
+        accepted_trimmed: u64 = 0,
     }
 }
 
@@ -140,6 +143,11 @@ impl Span {
         matches!(self.phase, Phase::Rejected | Phase::Exhausted)
     }
 
+    /// Its removal from the log does not finish it.
+    pub(super) fn is_busy(&self) -> bool {
+        self.phase == Phase::Held || self.is_dead_letter()
+    }
+
     fn is_like(&self, other: &Self) -> bool {
         let end = other.end;
         Self { end, ..*self } == *other
@@ -189,9 +197,19 @@ impl Queue {
         u64::from(rules.max_in_flight).saturating_sub(used)
     }
 
-    /// The offsets that are still to be delivered, but lie below the log's start.
+    /// The offsets that are still to be delivered or are kept, but lie below the log's start.
     pub fn overtaken(&self, log_start: u64) -> u64 {
-        self.count(0..log_start, Span::awaits_delivery) + log_start.saturating_sub(self.end())
+        self.needs(0..log_start) - self.count(0..log_start, Span::is_busy)
+    }
+
+    /// The removed offsets that stop its workers.
+    pub fn unaccepted_trimmed(&self) -> u64 {
+        self.trimmed.saturating_sub(self.accepted_trimmed)
+    }
+
+    /// How many offsets are done. It only rises within a generation.
+    pub fn finished(&self) -> u64 {
+        self.end() - self.count(0..u64::MAX, |span| span.phase != Phase::Done)
     }
 
     /// A copy for planning claims, whose size does not depend on how many retries wait. Each run of waiting and finished spans
@@ -272,6 +290,8 @@ impl Queue {
         }
         (self.epoch, self.revision, self.writer, self.copy_order) = (0, 0, 0, 0);
         self.generation = 0;
+        // A cluster below logical version 10 knows only one count.
+        (self.trimmed, self.accepted_trimmed) = (self.unaccepted_trimmed(), 0);
         self.truncate(log_end);
         self.normalize();
         self.forget_last_keys();
@@ -312,7 +332,7 @@ impl Queue {
     pub(super) fn apply_on(&mut self, change: &QueueChange, on: Occasion<'_>) -> EditOutcome {
         let mut outcome = EditOutcome::default();
         match change {
-            QueueChange::Put(_) | QueueChange::Delete(_) => {}
+            QueueChange::Put(_) | QueueChange::Delete(_) | QueueChange::Expect(_) => {}
             QueueChange::Claim(claim) if !self.admits(claim) => {}
             QueueChange::Claim(claim) => {
                 if self.kept.holds_keys() {
@@ -330,9 +350,13 @@ impl Queue {
                     .filter(|span| span.phase == Phase::Waiting)
                     .for_each(|span| span.enter(Phase::Available));
             }
-            QueueChange::Trim(trim) => self.trim(trim.log_start),
+            QueueChange::Trim(trim) => self.trim(trim.log_start, on.rules),
+            QueueChange::AcceptTrimmed(seen) => {
+                self.accepted_trimmed = self.accepted_trimmed.max(seen.total.min(self.trimmed));
+            }
             QueueChange::Erased(erased) => {
                 for (from, to) in &erased.ranges {
+                    self.free_keys_of(*from..*to);
                     self.pass_removed(*from..*to);
                 }
             }
@@ -418,7 +442,7 @@ impl Queue {
                     && rules.keeps_exhausted
                     && span.deliveries >= rules.delivery_limit.min(2)
                 {
-                    self.note_last_keys(claim, offsets);
+                    self.note_last_keys(&claim.keys, offsets);
                 }
             }
         }
@@ -436,6 +460,13 @@ impl Queue {
         }
         for run in &acks.runs {
             for at in self.isolate(run.from..run.to) {
+                // It waits like a dead letter, until the coordinator has read its key.
+                if run.kind == AckKind::Reject && acks.keeps_rejected && on.rules.keeps_exhausted {
+                    let offsets = self.offsets_at(at);
+                    self.rejected += offsets.end - offsets.start;
+                    self.spans[at].enter(Phase::Rejected);
+                    continue;
+                }
                 let default = || pause_after(&acks.default_backoff_ms, self.spans[at].deliveries);
                 let pause_ms =
                     (acks.pause_ms).or_else(|| on.rules.backoff_ms.is_empty().then(default));
@@ -508,7 +539,14 @@ impl Queue {
         for &(from, to) in &written.ranges {
             for at in self.isolate(from..to) {
                 let span = self.spans[at];
-                if span.phase == Phase::Exhausted && written.keeps_exhausted {
+                if span.is_dead_letter() && written.keeps_rejected {
+                    if self.is_ordered {
+                        self.note_last_keys(&written.keys, self.offsets_at(at));
+                    }
+                    if !self.keep(at, on.may_keep) {
+                        self.spans[at].pause(FULL_PAUSE_MS, on.now_us);
+                    }
+                } else if span.phase == Phase::Exhausted && written.keeps_exhausted {
                     if !self.keep(at, on.may_keep) {
                         self.spans[at].enter(Phase::Available);
                     }
@@ -519,10 +557,14 @@ impl Queue {
         }
     }
 
-    fn trim(&mut self, log_start: u64) {
-        self.trimmed = self.trimmed.saturating_add(self.overtaken(log_start));
-        // These are not counted as trimmed, which would stop the workers.
-        self.dropped = self.dropped.saturating_add(self.kept.count(0..log_start));
+    fn trim(&mut self, log_start: u64, rules: &QueueRules) {
+        let mut lost = self.overtaken(log_start);
+        if !rules.trims_kept {
+            let kept = self.kept.count(0..log_start);
+            (lost, self.dropped) = (lost - kept, self.dropped.saturating_add(kept));
+            self.free_keys_of(0..log_start);
+        }
+        self.trimmed = self.trimmed.saturating_add(lost);
         if log_start > self.end() {
             self.spans.push(Span::undelivered(log_start));
             if self.is_local() {
@@ -533,12 +575,15 @@ impl Queue {
         self.pass_removed(0..log_start);
     }
 
-    /// Finishes the kept and the waiting messages among offsets that the log no longer has.
-    fn pass_removed(&mut self, offsets: Range<u64>) {
-        // A removed message must not hold its key, and which key that is, is not known.
-        if self.kept.holds_keys() && self.kept.resting.count(offsets.clone()) > 0 {
+    /// Which keys the kept messages among these offsets hold is not known, so all are retried.
+    fn free_keys_of(&mut self, offsets: Range<u64>) {
+        if self.kept.holds_keys() && self.kept.resting.count(offsets) > 0 {
             self.kept.retry();
         }
+    }
+
+    /// Finishes the kept and the waiting messages among offsets that the log no longer has.
+    fn pass_removed(&mut self, offsets: Range<u64>) {
         self.kept.remove(offsets.clone());
         for at in self.isolate(offsets) {
             if self.spans[at].awaits_delivery() {

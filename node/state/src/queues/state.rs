@@ -5,8 +5,8 @@
 //! share. When that is used up, a message stays in its span after its last delivery, and is delivered again.
 
 use super::{
-    EditOutcome, ExchangeId, Kept, PutQueue, Queue, QueueChange, QueueCommand, QueueRefusal,
-    QueueRules, queue::Occasion,
+    EditOutcome, ExchangeId, ExpectWorkers, Kept, PutQueue, Queue, QueueChange, QueueCommand,
+    QueueRefusal, QueueRules, queue::Occasion,
 };
 use imprint_proto::envelope;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +16,7 @@ const QUEUE_BYTES: u64 = 128 + FREE_SPANS as u64 * SPAN_BYTES;
 const SPAN_BYTES: u64 = 36;
 const OUTCOME_BYTES: u64 = 24;
 const EXCHANGE_BYTES: u64 = 48;
+const UNBEGUN_BYTES: u64 = 16;
 /// Spans that a queue may have however full the state is.
 const FREE_SPANS: usize = 4;
 /// More commands than a cut can lose.
@@ -24,13 +25,19 @@ const SKIPPED_REVISIONS: u64 = 1 << 40;
 envelope! {
     /// The snapshot.
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub struct QueuesRecord: version 0, compat 0 {
+    pub struct QueuesRecord: version 1, compat 0 {
         groups: BTreeMap<String, GroupQueues>,
         /// Counts the commands.
         revision: u64,
         /// The latest time of a command.
         now_us: u64,
-
+        /// By group and partition id, where the logs started that a group was given and has no queue in. Empty before logical
+        /// version 10.
+        #[since(1)]
+        unbegun: BTreeMap<String, BTreeMap<u64, u64>> = BTreeMap::new(),
+        /// The groups that were deleted there, while their settings still name topics.
+        #[since(1)]
+        deleted: BTreeSet<String> = BTreeSet::new(),
     }
 }
 
@@ -79,6 +86,10 @@ fn queue_bytes(group: &str, queue: &Queue) -> u64 {
     QUEUE_BYTES + (group.len() + queue.topic.len()) as u64
 }
 
+fn unbegun_bytes(group: &str, starts: &BTreeMap<u64, u64>) -> u64 {
+    group.len() as u64 + UNBEGUN_BYTES * starts.len() as u64
+}
+
 fn span_bytes(queue: &Queue) -> u64 {
     SPAN_BYTES * queue.spans.len().saturating_sub(FREE_SPANS) as u64
 }
@@ -86,7 +97,11 @@ fn span_bytes(queue: &Queue) -> u64 {
 impl QueuesState {
     pub fn from_record(mut record: QueuesRecord) -> Self {
         let groups = std::mem::take(&mut record.groups);
+        let unbegun = record.unbegun.iter();
         let mut state = Self {
+            queue_bytes: unbegun
+                .map(|(group, starts)| unbegun_bytes(group, starts))
+                .sum(),
             record,
             ..Self::default()
         };
@@ -144,10 +159,11 @@ impl QueuesState {
 
         let mut outcomes = Vec::new();
         for edit in &command.edits {
-            outcomes.push(match edit.partition_id {
-                Some(partition_id) => self.edit(command, partition_id, &edit.change),
-                None if matches!(edit.change, QueueChange::Fence(_)) => self.fence(),
-                None => self.edit_all(command, &edit.change),
+            outcomes.push(match (edit.partition_id, &edit.change) {
+                (_, QueueChange::Expect(expect)) => self.expect(command, expect),
+                (Some(partition_id), change) => self.edit(command, partition_id, change),
+                (None, QueueChange::Fence(_)) => self.fence(),
+                (None, change) => self.edit_all(command, change),
             });
         }
         if let Some(id) = command.origin {
@@ -200,7 +216,47 @@ impl QueuesState {
         }
     }
 
+    fn expect(&mut self, command: &QueueCommand, expect: &ExpectWorkers) -> EditOutcome {
+        let (group, limit) = (&command.group, command.rules.max_state_bytes);
+        if expect.renews && expect.starts.is_some() && self.record.deleted.contains(group) {
+            return EditOutcome::default();
+        }
+        self.record.deleted.remove(group);
+        let before = self.take_unbegun(group).unwrap_or_default();
+        let Some(given) = &expect.starts else {
+            return EditOutcome::default();
+        };
+        let unbegun = given
+            .iter()
+            .filter(|(id, _)| self.queue(group, **id).is_none());
+        let starts =
+            unbegun.filter_map(|(id, start)| Some((*id, before.get(id).copied().or(*start)?)));
+        let starts = BTreeMap::from_iter(starts);
+        let (starts, outcome) = match self.queue_bytes + unbegun_bytes(group, &starts) > limit
+            && starts.len() > before.len()
+        {
+            true => (before, EditOutcome::refused(QueueRefusal::Full, limit)),
+            false => (starts, EditOutcome::default()),
+        };
+        self.queue_bytes += unbegun_bytes(group, &starts);
+        self.record.unbegun.insert(group.clone(), starts);
+        outcome
+    }
+
+    fn take_unbegun(&mut self, group: &str) -> Option<BTreeMap<u64, u64>> {
+        let starts = self.record.unbegun.remove(group)?;
+        self.queue_bytes -= unbegun_bytes(group, &starts);
+        Some(starts)
+    }
+
+    fn unbegun_start(&mut self, group: &str, id: u64) -> Option<&mut u64> {
+        self.record.unbegun.get_mut(group)?.get_mut(&id)
+    }
+
     fn edit_all(&mut self, command: &QueueCommand, change: &QueueChange) -> EditOutcome {
+        if matches!(change, QueueChange::Delete(_)) && self.take_unbegun(&command.group).is_some() {
+            self.record.deleted.insert(command.group.clone());
+        }
         let Some(group) = self.record.groups.get(&command.group) else {
             return EditOutcome::refused(QueueRefusal::NoQueue, 0);
         };
@@ -214,7 +270,28 @@ impl QueuesState {
         let (group, rules) = (command.group.as_str(), &command.rules);
         let before = self.remove(group, id);
         let (after, outcome) = match (change, before) {
-            (QueueChange::Put(put), before) => self.put(group, before, put, rules),
+            (QueueChange::Put(put), before) => {
+                let (mut after, outcome) = self.put(group, before, put, rules);
+                if let Some(queue) = &mut after
+                    && let Some(first) = self
+                        .record
+                        .unbegun
+                        .get_mut(group)
+                        .and_then(|starts| starts.remove(&id))
+                {
+                    self.queue_bytes -= UNBEGUN_BYTES;
+                    if put.reaches_back {
+                        queue.start = queue.start.min(first);
+                    }
+                }
+                (after, outcome)
+            }
+            (QueueChange::AcceptTrimmed(seen), None)
+                if let Some(first) = self.unbegun_start(group, id) =>
+            {
+                *first = seen.log_start.max(*first);
+                (None, EditOutcome::default())
+            }
             (_, None) => (None, EditOutcome::refused(QueueRefusal::NoQueue, 0)),
             (QueueChange::Delete(delete), Some(queue)) => (
                 Some(queue).filter(|queue| queue.changed_us > delete.unchanged_since_us),

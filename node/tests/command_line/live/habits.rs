@@ -29,7 +29,7 @@ fn produce_refuses_to_miss_the_values_of_producers_that_ignore_the_partitioner()
         live.pipe(&format!("produce {topic} -K : --partitioner crc32"), &lines);
     }
     for (rest, exit_status) in [
-        ("log", 0),
+        ("log", 1),
         ("table -Z", 1),
         ("table", 1),
         ("table --transactional-id x", 1),

@@ -128,3 +128,97 @@ fn the_dead_letters_of_queues_and_groups_go_where_their_topic_has_their_keys() {
     live.ok("consume dead -n 76");
     assert_eq!(places(&live, "dead"), 60);
 }
+
+/// Writes `key-N` for each of these numbers to the partition, of three, that `place` chooses.
+fn write_by_hand(
+    live: &Live,
+    topic: &str,
+    numbers: std::ops::Range<u32>,
+    place: impl Fn(&[u8]) -> u32,
+) {
+    for partition in 0..3 {
+        let keys = numbers.clone().map(|number| format!("key-{number}"));
+        let lines = String::from_iter(
+            keys.filter(|key| place(key.as_bytes()) == partition)
+                .map(|key| key + ":value\n"),
+        );
+        live.pipe(&format!("produce {topic} -K : -p {partition}"), &lines);
+    }
+}
+
+/// As Sarama's `hashPartitioner`.
+fn sarama(key: &[u8]) -> u32 {
+    let hash = key.iter().fold(2_166_136_261_u32, |hash, byte| {
+        (hash ^ u32::from(*byte)).wrapping_mul(16_777_619)
+    });
+    (hash.cast_signed() % 3).unsigned_abs()
+}
+
+fn keyed(numbers: std::ops::Range<u32>, value: &str) -> String {
+    numbers
+        .map(|number| format!("key-{number}:{value}\n"))
+        .collect()
+}
+
+#[test]
+fn a_test_message_does_not_part_later_keys_from_those_of_another_client() {
+    let live = Live::start(1);
+    live.ok("topic create t -p 3");
+    live.pipe("produce t -K :", "test:message\n");
+    live.pipe("produce t -K : --partitioner crc32", &keyed(0..60, "first"));
+    assert_reports(
+        &live.run("produce t -K :", &keyed(0..60, "second")),
+        1,
+        "--partitioner crc32",
+    );
+    assert_eq!(live.sorted("consume t -e").len(), 61);
+}
+
+#[test]
+fn keys_that_sarama_or_no_known_hash_has_placed_are_noticed() {
+    let live = Live::start(1);
+    live.ok("topic create own mixed strange -p 3 --set cleanup_policy=compact");
+    write_by_hand(&live, "own", 0..60, sarama);
+    live.pipe("produce own -K : --tombstones", &keyed(0..60, ""));
+    assert_eq!(partitioner(&live, "own"), "fnv1a");
+
+    let by_last_byte = |key: &[u8]| u32::from(key[key.len() - 1]) % 3;
+    for (topic, place, second) in [
+        ("mixed", sarama as fn(&[u8]) -> u32, "fnv1a"),
+        ("strange", by_last_byte, "other"),
+    ] {
+        live.pipe(&format!("produce {topic} -K :"), &keyed(0..60, "value"));
+        write_by_hand(&live, topic, 0..60, place);
+        assert!(
+            warnings(&live).contains(&format!("{topic} (murmur2 and {second})")),
+            "{}",
+            warnings(&live)
+        );
+        assert_reports(
+            &live.run(
+                &format!("produce {topic} -K : --tombstones"),
+                &keyed(0..60, ""),
+            ),
+            1,
+            "supersedes nothing",
+        );
+    }
+}
+
+#[test]
+fn health_says_that_order_is_lost_only_of_a_key_in_two_partitions() {
+    let live = Live::start(1);
+    live.ok("topic create t -p 3");
+    live.pipe("produce t -K :", &keyed(0..60, "value"));
+    live.pipe(
+        "produce t -K : --partitioner crc32",
+        &keyed(60..120, "value"),
+    );
+    let said = warnings(&live);
+    assert!(
+        said.contains("two partitioners") && !said.contains("order is lost"),
+        "{said}"
+    );
+    live.pipe("produce t -K : --partitioner crc32", &keyed(0..20, "value"));
+    assert!(warnings(&live).contains("order is lost"));
+}

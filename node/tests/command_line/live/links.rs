@@ -3,6 +3,7 @@
 mod defaults;
 mod drills;
 mod questions;
+mod readers;
 mod tenants;
 mod totals;
 
@@ -111,8 +112,7 @@ impl Sites {
     }
 
     fn until_says(&self, line: &str, text: &str) {
-        let said = || String::from_utf8(self.here.run(line, "").stdout).unwrap();
-        eventually!(blocking, text, said(), |found| found.contains(text));
+        self.here.until_says(line, text);
     }
 }
 

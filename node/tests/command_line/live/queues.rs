@@ -193,10 +193,15 @@ fn exhausted_messages_are_kept_until_a_retry_and_a_reset_or_trim_counts_them() {
     live.ok("group configure q --on-exhausted keep");
     live.ok("topic trim t --before 1 -y");
     let partition = &live.json("group describe q")["partitions"][0];
-    assert_eq!([&partition["dropped"], &partition["kept"]], [1, 2]);
+    assert_eq!([&partition["trimmed"], &partition["kept"]], [1, 2]);
     live.ok("group retry q");
+    assert_reports(
+        &live.run("consume t --queue q -e", ""),
+        1,
+        "1 unfinished message(s)",
+    );
+    live.ok("group accept-loss q");
     assert_eq!(live.sorted("consume t --queue q -e"), ["b", "c"]);
-    assert_eq!(live.json("group describe q")["partitions"][0]["dropped"], 1);
 }
 
 #[test]

@@ -26,7 +26,7 @@ async fn every_console_route_follows_its_rule() {
                 assert_eq!(anonymous, 200, "{path}");
                 continue;
             }
-            Some("session" | "cluster" | "groups" | "access" | "subjects") => &[],
+            Some("session" | "cluster" | "groups" | "access" | "subjects" | "tenants") => &[],
             // The query names a topic.
             Some("topic" | "key-hash" | "transactions") => &[(Describe, Topic)],
             // Either of two rights suffices.

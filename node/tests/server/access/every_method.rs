@@ -25,7 +25,7 @@ fn rule(service: &str, method: &str) -> Option<&'static [Need]> {
         ("Log", "GetOffsets" | "OffsetForEpoch" | "OffsetForTime") | ("Admin", "GetTopic" | "DescribePartitions") => &[(Describe, Topic)],
         ("Admin", "CreateTopic" | "PreviewTopic") => &[(Create, Topic)],
         ("Admin", "UpdateTopic" | "PreviewTopicUpdate" | "DeleteTopic" | "TrimPartition" | "TrimTopic" | "CompactTopic" | "GiveUpHistory" | "Verify") | ("Operations", "AddPartitions") => &[(Admin, Topic)],
-        ("Group", "Join" | "Heartbeat" | "Commit" | "Seek") | ("Queue", "Join" | "Receive" | "Acknowledge" | "Reset" | "Retry") => &[(Read, Group), (Read, Topic)],
+        ("Group", "Join" | "Heartbeat" | "Commit" | "Seek") | ("Queue", "Join" | "Receive" | "Acknowledge" | "Reset" | "Retry" | "AcceptLoss") => &[(Read, Group), (Read, Topic)],
         ("Queue", "Configure") => &[(Admin, Group), (Write, Topic)],
         ("Group" | "Queue", "Leave") => &[(Read, Group)],
         ("Group", "Fetch") => &[(Describe, Group), (Describe, Topic)],

@@ -200,6 +200,7 @@ relay! {
     configure(ConfigureQueueRequest) -> QueueSettings,
     reset(ResetQueueRequest) -> SeekGroupResponse,
     retry(RetryQueueRequest) -> RetryQueueResponse,
+    accept_loss(AcceptLossRequest) -> AcceptLossResponse,
 }
 
 impl Relay {

@@ -60,8 +60,6 @@ struct Source {
     deliveries: Deliveries,
     /// The highest start offset that the queue has reported.
     start: u64,
-    /// The first one. The queue began there or before.
-    first_start: Option<u64>,
     /// The queue has passed over the offsets below it.
     reset_to: u64,
     /// So the queue is open.
@@ -213,7 +211,6 @@ impl Model {
         let source = || Source {
             deliveries: Deliveries::new(lock, settings.delivery_limit)
                 .with_backoff(backoff.clone()),
-            first_start: None,
             start: 0,
             reset_to: 0,
             has_delivered: false,
@@ -272,7 +269,6 @@ impl Model {
             false => 0,
         };
         let (log, source) = (&self.logs[&partition.id], self.queue.source(&partition));
-        source.first_start = source.first_start.or(described.start_offset);
         let before = source.start;
         source.start = start.max(before);
         // It is raised to the log's start, if the partition's leader answers.
@@ -345,10 +341,11 @@ impl Model {
         let log = self.log_named(&described.topic, described.partition);
         let partition = log.partition.clone();
         let blocked = self.behind_parked(&partition, described.start_offset());
-        // A kept message has ended in another way since, and is dropped only by a trim.
-        let (exhausted, dropped) = match self.queue.keeps() {
-            true => (0, described.dropped),
-            false => (described.exhausted, 0),
+        // A kept message has ended in another way since.
+        let exhausted = if self.queue.keeps() {
+            0
+        } else {
+            described.exhausted
         };
         let (log, source) = (&self.logs[&partition.id], self.queue.source(&partition));
         // Those after a parked message.
@@ -359,17 +356,19 @@ impl Model {
         let counted = described.accepted
             + described.rejected
             + exhausted
-            + dropped
             + described.trimmed
             + described.waiting
             + blocked.len() as u64;
-        let least = source
-            .first_start
-            .filter(|_| log.is_dense())
-            .map_or(0, |start| log.end() - start);
+        // The queue was given its topics while they were empty.
+        let least = if log.is_dense() {
+            log.end() - source.reset_to
+        } else {
+            0
+        };
         require!(
             QueueTrims,
-            described.trimmed + dropped <= log.trim_requested
+            described.dropped == 0
+                && described.trimmed <= log.trim_requested
                 && (least..=log.end()).contains(&counted),
             "{partition}: at least {least} messages are to be counted, and at most {} as trimmed: {described:?}",
             log.trim_requested

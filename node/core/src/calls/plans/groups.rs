@@ -9,6 +9,7 @@ use imprint_node_base::{
     support::list::abridged,
 };
 use imprint_node_state::controller::{ControllerState, TopicRecord};
+use imprint_node_state::progress::Progress;
 use imprint_proto::v1::{self, Figure, Missing, change::Kind, position::At};
 use std::{collections::BTreeMap, time::Duration};
 
@@ -53,9 +54,12 @@ pub(super) async fn reset(
         .describe_queues(&request.group, QueueDetail::Backlog, context);
     let mut queues = Box::pin(queues).await?;
     queues.retain(|one| one.topic == topic.name);
-    let finished = queues
-        .iter()
-        .map(|one| (one.partition, one.effect_of_reset(0).0));
+    let finished = queues.iter().map(|one| {
+        (
+            one.partition,
+            Progress::Queue(&one.state).effect_of_move(0, 0).0,
+        )
+    });
     draft.rests_on(
         BTreeMap::from_iter(finished),
         "the queue has finished more messages",
@@ -82,8 +86,8 @@ fn of_seeks(
 /// A queue has counted its own, since it finishes messages out of order.
 fn add_effect(seek: &mut v1::SeekResult) {
     if let (Some(before), None, "") = (seek.previous_offset, seek.replayed, seek.reason.as_str()) {
-        seek.replayed = Some(before.saturating_sub(seek.next_offset));
-        seek.skipped = Some(seek.next_offset.saturating_sub(before));
+        (seek.replayed, seek.skipped) =
+            Some(Progress::From(before).effect_of_move(seek.next_offset, 0)).unzip();
     }
 }
 

@@ -1,7 +1,11 @@
 //! Plans that create, delete and trim a topic.
 
 use super::{Draft, by_position, check_partitions, topic_in};
-use crate::{Core, ask_each, changes::readers, routing::lookup::check_not_internal};
+use crate::{
+    Core, ask_each,
+    changes::{readers, readers_below},
+    routing::lookup::check_not_internal,
+};
 use imprint_node_base::{failure::Failure, request::CallContext};
 use imprint_node_state::controller::{ControllerState, protection, redundancy, settings};
 use imprint_proto::v1::{self, Figure};
@@ -90,6 +94,17 @@ pub(super) async fn trim(
         "Delete these {total} message(s) of topic {name}? This cannot be undone."
     ));
     draft.name_topic(topic);
+    let moved = trims
+        .iter()
+        .filter(|it| it.start_offset > it.previous_start_offset);
+    let moved = Vec::from_iter(moved.map(|it| (it.partition, it.start_offset)));
+    if !moved.is_empty() {
+        let (count, names) = Box::pin(readers_below(core, topic, moved, state, context)).await;
+        if count.if_exact() != Some(0) {
+            let groups = draft.fact("Groups that still need some");
+            (groups.count, groups.text) = (Some(count), names);
+        }
+    }
     draft.shown.trims = trims;
     Ok(draft)
 }

@@ -6,8 +6,15 @@ use crate::mirrors::{
     checkpoint::{EndOffsets, first_behind},
     contains_topic,
 };
+use crate::{
+    carried,
+    mirrors::source_groups::first_needed,
+    queues::waits::{own_start, own_topics},
+};
+use imprint_mirror::GroupOffset;
 use imprint_mirror::{SourceGroup, Survey};
 use imprint_node_base::{failure::Failure, request::CallContext, support::btree};
+use imprint_node_state::controller::configs::ShareStart;
 use imprint_node_state::{
     consumer_groups::classic::consumer_protocol,
     controller::{ControllerState, mirrors::topics::MirrorName},
@@ -26,10 +33,7 @@ fn subject_of(group: &SourceGroup) -> (Subject, &str) {
 
 /// Why groups would not go on here as at the source.
 pub(super) fn at_source(case: &Case<'_>, source: &SourceFacts<'_>) -> Vec<Finding> {
-    let floor = |topic: &str, index| {
-        let mirror = case.state.sections.mirrors.topics.get(topic)?;
-        mirror.partitions.get::<usize>(index).map(|one| one.floor)
-    };
+    let floor = |topic: &str, index| floor_of(case.state, topic, index);
     let mut findings = Vec::new();
     for group in source.groups.iter().map(|one| &one.group) {
         // Only a step reads members and final offsets.
@@ -48,7 +52,81 @@ pub(super) fn at_source(case: &Case<'_>, source: &SourceFacts<'_>) -> Vec<Findin
                 .chain(unreadable().or_else(|| left_out(source.survey, group, floor))),
         );
     }
+    if !matches!(case.ask, Ask::Move(_)) {
+        findings.extend(unbegun_left_out(case.state, source, None));
+    }
     findings
+}
+
+fn floor_of(state: &ControllerState, topic: &str, index: usize) -> Option<u64> {
+    Some(
+        state
+            .sections
+            .mirrors
+            .topics
+            .get(topic)?
+            .partitions
+            .get(index)?
+            .floor,
+    )
+}
+
+/// As [`left_out`], for the partitions that all queues or `only` one have not begun.
+pub(in crate::mirrors) fn unbegun_left_out(
+    state: &ControllerState,
+    source: &SourceFacts<'_>,
+    only: Option<&str>,
+) -> Vec<Finding> {
+    let read = |name: &str| {
+        source
+            .groups
+            .iter()
+            .map(|one| &one.group)
+            .find(|group| group.name == name)
+    };
+    let queues = unbegun_queues(source.survey, read).into_iter();
+    let wanted = queues.filter(|queue| only.is_none_or(|name| name == queue.name));
+    wanted
+        .filter_map(|queue| {
+            left_out(source.survey, &queue, |topic, index| {
+                floor_of(state, topic, index)
+            })
+        })
+        .collect()
+}
+
+/// The source's queues, at the start of each partition that their settings give them and that they have not begun.
+pub(in crate::mirrors) fn unbegun_queues<'a>(
+    survey: &Survey,
+    read: impl Fn(&str) -> Option<&'a SourceGroup>,
+) -> Vec<SourceGroup> {
+    let configs = carried::decode(&survey.group_configs).unwrap_or_default();
+    let queues = configs.into_iter().map(|(name, own)| {
+        let positions = read(&name).into_iter().flat_map(|group| &group.offsets);
+        let begun = btree::set(positions.map(|one| (one.topic.as_str(), one.partition)));
+        let topics = own_topics(&own)
+            .filter(|_| own_start(&own).is_none_or(|start| start == ShareStart::Earliest))
+            .filter_map(|topic| survey.topics.get_key_value(topic));
+        let given = topics.flat_map(|(topic, one)| {
+            (0..one.logs.len() as u32).map(move |index| (topic.as_str(), index))
+        });
+        let offsets = given
+            .filter(|place| !begun.contains(place))
+            .map(|(topic, partition)| GroupOffset {
+                topic: topic.to_owned(),
+                partition,
+                next_offset: 0,
+                metadata: String::new(),
+                queue: Default::default(),
+            });
+        SourceGroup {
+            offsets: offsets.collect(),
+            name,
+            is_share: true,
+            ..SourceGroup::default()
+        }
+    });
+    queues.collect()
 }
 
 fn members(step: Step, group: &SourceGroup, mirrors: &[MirrorName]) -> Option<Finding> {
@@ -156,7 +234,7 @@ pub(in crate::mirrors) fn left_out(
     group.offsets.iter().find_map(|one| {
         let (topic, index) = (&one.topic, one.partition as usize);
         let log = survey.topics.get(topic)?.logs.get(index)?.as_ref()?;
-        let next = log.start.max(one.next_offset);
+        let next = log.start.max(first_needed(one));
         let last = first_copied(topic, index).filter(|first| next < *first)? - 1;
         let text = format!("group {:?} has yet to read offsets {next} to {last} of {topic}/{index}, which the link leaves out", group.name);
         let finding = Finding::new(Code::LeftOut, subject_of(group), Effect::Loses, text);

@@ -23,7 +23,7 @@ mod topics;
 mod used;
 
 pub(super) use finding::{Code, Effect, Finding, Step, Subject};
-pub(super) use groups::{left_out, not_reached, running_here};
+pub(super) use groups::{left_out, not_reached, running_here, unbegun_left_out, unbegun_queues};
 pub(super) use ruling::Verdict;
 pub(super) use source::{Look, SourceFacts, unchecked};
 

@@ -137,7 +137,7 @@ pub(super) fn loss(case: &Case<'_>, here: &Here) -> (Figure, Option<u64>) {
     let (mut lags, mut age_ms) = (Vec::new(), None);
     for (name, mirror) in case.records() {
         let topic = &case.state.topics[name];
-        lags.push(report.lag(case.link, topic));
+        lags.push(report.lag(mirror, topic));
         // No copier counts the records of the partitions that the mirror lacks.
         let mut findings = look.findings.iter();
         if findings.any(|one| one.code == Code::NoMirrorYet.name() && one.name == name) {

@@ -160,12 +160,16 @@ impl<'a> Rows<'a> {
     }
 }
 
-/// Leaves one topic, and its part of the batches.
+/// Leaves one topic, and of the bytes only its batches.
 fn narrow(account: &mut Account, topic_id: u64) {
     account.topics.retain(|topic| topic.topic_id == topic_id);
-    let topic = account.topics.first().copied().unwrap_or_default();
-    account.usage.produced_bytes = topic.produced.unwrap_or(0);
-    account.usage.consumed_bytes = topic.consumed.unwrap_or(0);
+    let (topic, usage) = (
+        account.topics.first().copied().unwrap_or_default(),
+        &mut account.usage,
+    );
+    (usage.produced_bytes, usage.consumed_bytes) =
+        (topic.produced.unwrap_or(0), topic.consumed.unwrap_or(0));
+    (usage.bytes_in, usage.bytes_out) = (usage.produced_bytes, usage.consumed_bytes);
 }
 
 /// Adds a name to a sorted list. False if that is full and lacks it.

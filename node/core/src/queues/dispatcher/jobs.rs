@@ -7,7 +7,7 @@ use crate::queues::{
     slot::{Delay, Job, SMALL_READ_BYTES, Slot, View},
 };
 use imprint_node_base::failure::Failure;
-use imprint_node_state::queues::{QueueChange, QueueRules};
+use imprint_node_state::queues::{PutQueue, QueueChange, QueueRules};
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::time::Instant;
 
@@ -95,7 +95,12 @@ impl Dispatcher {
                     let start = queues.start_offset(&group, &found, native_defaults).await;
                     Event::Located(
                         id,
-                        start.map(|at| queues.put_change(&group, &found, at, false)),
+                        start.map(|(at, reaches_back)| {
+                            QueueChange::Put(PutQueue {
+                                reaches_back,
+                                ..queues.put_command(&group, &found, at, false)
+                            })
+                        }),
                     )
                 };
                 let (abort, is_long) = (Self::spawn(&self.tasks, search), false);

@@ -12,10 +12,19 @@ use imprint_node_base::{
     failure::{Failure, Reason},
     request::CallContext,
     support::btree,
+    version::COUNTED_JOBS,
 };
-use imprint_node_state::queues::{EndPauses, Phase, QueueChange, QueueEdit, RetryKept, TrimQueue};
+use imprint_node_state::{
+    progress::Progress,
+    queues::{
+        AcceptTrimmed, EndPauses, Phase, QueueChange, QueueEdit, RetryKept, TrimQueue, holder_of,
+    },
+};
 use imprint_proto::v1::{self, position::At};
 use std::collections::BTreeMap;
+
+const UNTIL_VERSION_10: &str = "until then, stop the workers, and run `imprint group reset QUEUE TOPIC --shift-by 0`, which repeats the \
+                                messages that were finished after the oldest unfinished one";
 
 impl Queues {
     pub(crate) async fn describe_queue(
@@ -34,7 +43,7 @@ impl Queues {
         let is_visible = |topic: &str| access.may(context, Right::Describe, Resource::Topic(topic));
         let as_node = &CallContext::node(context.left());
         let mut read = self
-            .describe_queues(&name, QueueDetail::Outlook, as_node)
+            .describe_partitions(&name, (QueueDetail::Outlook, true), as_node)
             .await?;
         let hides = group.missing != 0 || read.iter().any(|one| !is_visible(&one.topic));
         read.retain(|one| is_visible(&one.topic));
@@ -59,7 +68,7 @@ impl Queues {
         let mut partitions = BTreeMap::new();
         for one in unread
             .chain(unopened)
-            .chain(read.into_iter().map(partition))
+            .chain(read.into_iter().map(|one| partition(one, &group.members)))
         {
             partitions.insert((one.topic.clone(), one.partition), one);
         }
@@ -75,6 +84,7 @@ impl Queues {
             members: group.members,
             partitions: partitions.into_values().collect(),
             settings: shows_settings.then(|| self.queue_settings(&name)),
+            unreadable_topics: Vec::new(),
             group: name,
         })
     }
@@ -148,9 +158,9 @@ impl Queues {
             match place {
                 Ok(place) => {
                     place.fill(&mut result);
-                    let effect = before
-                        .get(&found.index)
-                        .map(|one| one.effect_of_reset(place.offset));
+                    let effect = before.get(&found.index).map(|one| {
+                        Progress::Queue(&one.state).effect_of_move(place.offset, one.log_start)
+                    });
                     (result.replayed, result.skipped) = effect.unzip();
                     offsets.push((found, place.offset));
                 }
@@ -179,6 +189,92 @@ impl Queues {
             topic,
             partitions,
         } = &request;
+        let has_any = |one: &QueueStatus| one.waiting + one.kept > 0;
+        let chosen = self
+            .chosen(group, (topic, partitions), has_any, context)
+            .await?;
+        self.existing_queue(group, context).await?;
+        let (mut edits, mut response) = (Vec::new(), v1::RetryQueueResponse::default());
+        for (id, one) in chosen {
+            edits.push(QueueEdit::of(id, QueueChange::EndPauses(EndPauses {})));
+            if one.kept > 0 {
+                // What the log no longer has is counted first.
+                edits.push(QueueEdit::of(
+                    id,
+                    QueueChange::Trim(TrimQueue {
+                        log_start: one.log_start,
+                    }),
+                ));
+                edits.push(QueueEdit::of(
+                    id,
+                    QueueChange::Retry(RetryKept { begins: true }),
+                ));
+            }
+            response.messages += one.waiting + one.kept;
+            response.kept += one.kept;
+        }
+        if let Some(place) = self.place(group, context).await? {
+            self.edit(&place, group, &edits, context).await?;
+        }
+        Ok(response)
+    }
+
+    pub(crate) async fn accept_loss(
+        &self,
+        request: v1::AcceptLossRequest,
+        context: &CallContext,
+    ) -> Result<v1::AcceptLossResponse, Failure> {
+        let v1::AcceptLossRequest {
+            group,
+            topic,
+            partitions,
+        } = &request;
+        let active = self.control.need_feature(COUNTED_JOBS, context).await;
+        active.map_err(|failure| match failure.reason {
+            Reason::FeatureInactive => Failure {
+                message: format!("{}; {UNTIL_VERSION_10}", failure.message),
+                ..failure
+            },
+            _ => failure,
+        })?;
+        let has_any = |one: &QueueStatus| one.unaccepted_trimmed() > 0;
+        let (chosen, mut edits) = (
+            self.chosen(group, (topic, partitions), has_any, context)
+                .await?,
+            Vec::new(),
+        );
+        for (id, one) in &chosen {
+            let (log_start, total) = (one.log_start, one.trimmed.saturating_add(one.overtaken));
+            edits.push(QueueEdit::of(
+                *id,
+                QueueChange::Trim(TrimQueue { log_start }),
+            ));
+            edits.push(QueueEdit::of(
+                *id,
+                QueueChange::AcceptTrimmed(AcceptTrimmed { total, log_start }),
+            ));
+        }
+        match self
+            .place(group, context)
+            .await?
+            .filter(|_| !edits.is_empty())
+        {
+            Some(place) => _ = self.edit(&place, group, &edits, context).await?,
+            None => _ = self.existing_queue(group, context).await?,
+        }
+        Ok(v1::AcceptLossResponse {
+            offsets: chosen.iter().map(|(_, one)| one.unaccepted_trimmed()).sum(),
+        })
+    }
+
+    /// The named partitions that pass `test`, with their ids. The caller must be allowed to read them.
+    async fn chosen(
+        &self,
+        group: &str,
+        (topic, partitions): (&str, &[u32]),
+        test: impl Fn(&QueueStatus) -> bool,
+        context: &CallContext,
+    ) -> Result<Vec<(u64, QueueStatus)>, Failure> {
         if !topic.is_empty() {
             self.router
                 .chosen_partitions(topic, partitions, context)
@@ -186,41 +282,27 @@ impl Queues {
         } else if !partitions.is_empty() {
             return Err(Failure::invalid("partitions", "needs a topic"));
         }
-        self.existing_queue(group, context).await?;
-        let (indexes, mut chosen, mut messages) = (btree::set(partitions), Vec::new(), 0);
-        let (mut retries, mut kept) = (Vec::new(), 0);
+        let (indexes, mut chosen) = (btree::set(partitions), Vec::new());
         for one in self
-            .describe_queues(group, QueueDetail::Backlog, context)
+            .describe_partitions(group, (QueueDetail::Backlog, true), context)
             .await?
         {
-            if one.waiting + one.kept > 0
-                && (topic.is_empty() || one.topic == *topic)
+            if test(&one)
+                && (topic.is_empty() || one.topic == topic)
                 && (indexes.is_empty() || indexes.contains(&one.partition))
             {
                 self.authorize(context, Right::Read, Resource::Topic(&one.topic))?;
-                let found = self.router.find(&one.topic, one.partition, context).await?;
-                let (log_start, id) = (one.log_start, found.group().0);
-                let retry = RetryKept { begins: true };
-                // What the log no longer has is counted as dropped first.
-                let changes = [
-                    QueueChange::Trim(TrimQueue { log_start }),
-                    QueueChange::Retry(retry),
-                ];
-                if one.kept > 0 {
-                    retries.extend(changes.map(|change| QueueEdit::of(id, change)));
-                }
-                chosen.push(found);
-                messages += one.waiting + one.kept;
-                kept += one.kept;
+                chosen.push((
+                    self.router
+                        .find(&one.topic, one.partition, context)
+                        .await?
+                        .group()
+                        .0,
+                    one,
+                ));
             }
         }
-        let change = QueueChange::EndPauses(EndPauses {});
-        self.change_each(group, Some(&chosen), change, context)
-            .await?;
-        if let Some(place) = self.place(group, context).await? {
-            self.edit(&place, group, &retries, context).await?;
-        }
-        Ok(v1::RetryQueueResponse { messages, kept })
+        Ok(chosen)
     }
 
     async fn existing_queue(
@@ -253,14 +335,45 @@ impl Queues {
     }
 }
 
-fn partition(status: QueueStatus) -> v1::QueuePartition {
-    let retried = status.kept_offsets.retried.first();
+fn partition(status: QueueStatus, members: &[v1::GroupMember]) -> v1::QueuePartition {
+    let (kept, trimmed) = (&status.state.kept, status.unaccepted_trimmed());
+    if status.is_unbegun {
+        let QueueStatus {
+            topic,
+            partition,
+            warnings,
+            ..
+        } = status;
+        return v1::QueuePartition {
+            topic,
+            partition,
+            trimmed,
+            warnings,
+            ..Default::default()
+        };
+    }
+    let retried = kept.retried.first();
+    let oldest_hold = status.hold.map(|(hold, time)| {
+        let mut ids = members.iter().map(|member| &member.member_id);
+        v1::QueueHold {
+            offset: hold.offset,
+            member_id: ids
+                .find(|id| holder_of(id) == hold.holder)
+                .cloned()
+                .unwrap_or_default(),
+            held_ms: time.as_millis() as u64,
+        }
+    });
     v1::QueuePartition {
+        oldest_hold,
+        open_transaction: status.open_transaction,
+        blocker_count: status.blocker_count,
+        blocked_missing: status.blocked.missing,
         topic: status.topic,
         partition: status.partition,
         start_offset: Some(status.start_offset.min(retried.unwrap_or(u64::MAX))),
         kept: status.kept,
-        first_kept_offset: status.kept_offsets.resting.first(),
+        first_kept_offset: kept.resting.first(),
         end_offset: status.end_offset,
         backlog: status.backlog,
         in_flight: status.in_flight,
@@ -273,12 +386,12 @@ fn partition(status: QueueStatus) -> v1::QueuePartition {
         waiting: status.waiting,
         delayed: status.delayed,
         next_due_ms: status.next_due.map(|time| time.as_millis() as u64),
-        trimmed: status.trimmed.saturating_add(status.overtaken),
+        trimmed,
         warnings: status.warnings,
         dead_letters_pending: status.dead_letters_pending,
         dead_letter_error: status.dead_letter_error.unwrap_or_default(),
         ordered: status.is_ordered,
-        blocked: status.blocked,
+        blocked: status.blocked.value(),
         blockers: status.blockers.iter().filter_map(blocker).collect(),
     }
 }

@@ -63,7 +63,10 @@ impl Queues {
         }
         let mut partitions = Vec::new();
         for topic in &worker.topics {
-            partitions.extend(self.router.chosen_partitions(topic, &[], context).await?);
+            let all = self.router.chosen_partitions(topic, &[], context).await?;
+            all.first()
+                .map_or(Ok(()), |found| configs.check_work(&found.topic))?;
+            partitions.extend(all);
         }
         Ok(partitions)
     }

@@ -13,6 +13,7 @@ use imprint_node_base::{
 };
 use imprint_proto::{
     batch::{FrameView, PRODUCER_HEADER_KEY, StampedBatch},
+    kafka::producer_time_us,
     v1::{self, QueueOutcome},
 };
 use std::{sync::Arc, time::Duration};
@@ -91,6 +92,7 @@ impl Queues {
             delivery_limit: configs.delivery_limit.into(),
             drops: configs.dead_letter_topic.is_none(),
             keeps_exhausted: configs.keeps_exhausted,
+            keeps_rejected: configs.keeps_exhausted && configs.counts_jobs,
             has_backoff: !configs.backoff_ms.is_empty() || !configs.default_backoff_ms.is_empty(),
             trimmed: reply.trimmed,
             outcomes: results.map(|result| outcome_of(result).into()).collect(),
@@ -192,7 +194,7 @@ fn message(
         key: key.map(|header| header.value.clone()).unwrap_or_default(),
         headers,
         timestamp_us: batch.base_timestamp(),
-        origin_timestamp_us: frame.origin_timestamp(batch.header().origin_timestamp),
+        origin_timestamp_us: producer_time_us(frame, batch.header().origin_timestamp),
         id: Bytes::copy_from_slice(&frame.id.to_le_bytes()),
     }
 }

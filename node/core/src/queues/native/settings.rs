@@ -149,6 +149,7 @@ impl Queues {
         };
         v1::QueueSettings {
             order: order.into(),
+            keeps_rejected: configs.keeps_exhausted && configs.counts_jobs,
             drop_exhausted: self.has_kept_jobs().then_some(!configs.keeps_exhausted),
             default_backoff_ms: configs.default_backoff_ms.to_vec(),
             lock_ms: Some(as_ms(configs.lock_duration)),

@@ -231,7 +231,7 @@ impl Slot {
     }
 
     pub fn trimmed(&self) -> u64 {
-        self.queue().map_or(0, |queue| queue.trimmed)
+        self.queue().map_or(0, Queue::unaccepted_trimmed)
     }
 
     /// A delay applies only from here on.

@@ -16,6 +16,10 @@ use xxhash_rust::xxh3::xxh3_64;
 /// A key's hash. Two keys that share one only wait for each other.
 pub(super) type Key = NonZeroU64;
 
+pub(in crate::queues) fn hash_of(key: &[u8]) -> Key {
+    Key::new(xxh3_64(key)).unwrap_or(Key::MIN)
+}
+
 /// One message, or consecutive offsets without any.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::queues) struct Entry {
@@ -96,7 +100,7 @@ pub(super) fn with_keys(
             }
             if (next..end).contains(&offset) {
                 entries.extend((next < offset).then(|| Entry::gap(next..offset)));
-                let key = (record.key).map(|key| Key::new(xxh3_64(key)).unwrap_or(Key::MIN));
+                let key = record.key.map(hash_of);
                 let content = Content::Message { key, stamp_us };
                 entries.push(Entry { offset, content });
                 next = offset + 1;

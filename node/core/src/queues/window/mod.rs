@@ -13,7 +13,7 @@ mod scan;
 #[cfg(test)]
 mod tests;
 
-pub(super) use keys::Entry;
+pub(super) use keys::{Entry, hash_of};
 pub(super) use scan::Terms;
 
 use super::reader::Stretch;
@@ -257,7 +257,12 @@ impl Window {
             Stop::UnknownKey(_) => self.runs_low(queue),
             Stop::Enough | Stop::Full | Stop::Delayed => false,
         };
-        (may_look && is_wanted).then(|| Need::Keys(first_open(&self.open, self.end)))
+        (may_look && is_wanted).then(|| Need::Keys(self.first_unread()))
+    }
+
+    /// The first unfinished offset whose key it lacks.
+    pub fn first_unread(&self) -> u64 {
+        first_open(&self.open, self.end)
     }
 }
 

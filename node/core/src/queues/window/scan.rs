@@ -47,6 +47,8 @@ pub(super) struct Scan {
     /// Ascending.
     pub ready: VecDeque<Ready>,
     pub stop: Stop,
+    /// The offset at which it has ended.
+    end: u64,
     /// Every claim names them, and so is refused if one turns out to be held.
     gaps: Vec<Range<u64>>,
     has_unfinished_gap: bool,
@@ -100,6 +102,7 @@ impl Window {
         };
         for entry in &self.entries {
             let offset = entry.offset;
+            scan.end = offset;
             let is_enough = scan.ready.len() >= wanted && !self.lists_all_keys;
             if is_enough || scan.gaps.len() >= MAX_RUNS / 2 {
                 scan.stop = Stop::Enough;
@@ -237,6 +240,7 @@ impl Window {
         blockers.retain(|(_, blocked)| *blocked > 0);
         blockers.sort_by_key(|(offset, blocked)| (Reverse(*blocked), *offset));
         let blocked = blockers.iter().map(|(_, blocked)| blocked).sum();
+        let blocker_count = blockers.len() as u64;
         blockers.truncate(BLOCKERS);
         Blockage {
             generation: self.generation,
@@ -245,6 +249,11 @@ impl Window {
             is_full: scan.stop == Stop::Full
                 || scan.stop == Stop::Unread && self.lacks_memory(terms.queue),
             unreadable: None,
+            counted_to: match scan.stop {
+                Stop::Unread | Stop::UnknownKey(_) => self.first_unread(),
+                Stop::Enough | Stop::Full | Stop::Delayed => scan.end,
+            },
+            blocker_count,
         }
     }
 }

@@ -190,6 +190,7 @@ impl World {
             queue,
             replaces: true,
             first_partition_id: None,
+            reaches_back: false,
         })]);
     }
 
@@ -259,6 +260,7 @@ impl World {
             QueueChange::DeadLettered(DeadLettered {
                 keeps_exhausted: false,
                 ranges,
+                ..DeadLettered::default()
             }),
         ]);
     }
@@ -271,6 +273,7 @@ fn ack((holder, offset): (u64, u64), kind: AckKind) -> QueueChange {
         runs: vec![AckRun { from, to, kind }],
         pause_ms: None,
         default_backoff_ms: Vec::new(),
+        keeps_rejected: false,
     })
 }
 

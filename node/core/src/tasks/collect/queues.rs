@@ -4,6 +4,7 @@ use super::number;
 use crate::{Core, queues::QueueStatus};
 use imprint_node_base::config::keys;
 use imprint_node_base::metrics::scrape::{counters, gauges};
+use imprint_proto::v1::{Figure, Missing};
 use prometheus_client::encoding::DescriptorEncoder;
 use std::fmt;
 
@@ -29,7 +30,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
     let levels: [(&str, &str, Read); 10] = [
         (
             "queue_kept_messages",
-            "Exhausted messages that a queue keeps until they are retried, and those behind them with their key",
+            "Exhausted or rejected messages that a queue keeps until they are retried, and those behind them with their key",
             |one| Some(one.kept),
         ),
         (
@@ -49,8 +50,11 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
         ),
         (
             "queue_blocked_messages",
-            "Messages of an ordered queue that wait for an earlier one with their key",
-            |one| one.is_ordered.then_some(one.blocked),
+            "Messages of an ordered queue that wait for an earlier one with their key, as far as they were counted",
+            |one| {
+                (one.is_ordered && one.blocked != Figure::unknown(Missing::NotSampled))
+                    .then(|| one.blocked.value())
+            },
         ),
         (
             "queue_blocking_offset",
@@ -89,7 +93,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
         .iter()
         .map(|(labels, status)| (&labels[..], status.redeliveries));
     counters(encoder, "queue_redeliveries", help, series)?;
-    let help = "Messages that a queue dropped at its delivery limit, or kept until retention or a trim removed them";
+    let help = "Messages that a queue dropped at its delivery limit";
     let series = rows.iter().map(|(labels, one)| (&labels[..], one.dropped));
     counters(encoder, "queue_dropped", help, series)?;
     let help = "Offsets that retention or a trim removed before a queue had finished them";

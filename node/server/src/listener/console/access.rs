@@ -18,7 +18,7 @@ pub(super) async fn describe(core: &Core, context: &CallContext) -> Result<Value
     let me = core.call(v1::WhoAmIRequest {}, context).await?;
     let mut body = json!({
         "superuser": me.superuser,
-        "own": rights(&me.acls, &me.bindings),
+        "own": rights(core, &me.acls, &me.bindings),
         "users": null,
         "rights": null,
     });
@@ -29,7 +29,7 @@ pub(super) async fn describe(core: &Core, context: &CallContext) -> Result<Value
     if core.may(context, Right::Describe, Resource::Users) {
         let acls = core.call(v1::ListAclsRequest::default(), context).await?;
         let bindings = core.call(v1::ListBindingsRequest {}, context).await?;
-        body["rights"] = rights(&acls.acls, &bindings.bindings);
+        body["rights"] = rights(core, &acls.acls, &bindings.bindings);
     }
     Ok(body)
 }
@@ -41,15 +41,23 @@ fn user(user: &v1::User) -> Value {
     json!({
         "name": user.name,
         "has_password": user.has_password,
-        "write_quota": user.write_bytes_per_second,
-        "read_quota": user.read_bytes_per_second,
+        "write_quota": user.write_quota_in_force,
+        "read_quota": user.read_quota_in_force,
         "tokens": Value::from_iter(tokens),
     })
 }
 
 /// Grants and Kafka's ACL bindings, in one form.
-fn rights(acls: &[v1::Acl], bindings: &[v1::Binding]) -> Value {
-    let grants = acls.iter().map(|acl| {
+fn rights(core: &Core, acls: &[v1::Acl], bindings: &[v1::Binding]) -> Value {
+    // A list of grants also has the bindings that have the form of one.
+    let users = &core.controller().sections.users;
+    let is_grant = |acl: &&v1::Acl| {
+        users
+            .by_name
+            .get(&acl.user)
+            .is_some_and(|user| user.acls.iter().any(|own| own.to_wire(&acl.user) == **acl))
+    };
+    let grants = acls.iter().filter(is_grant).map(|acl| {
         json!({
             "who": acl.user,
             "deny": false,

@@ -26,7 +26,7 @@ const FILES: &[(&str, &str, &str)] = files! {
     "text/javascript; charset=utf-8":
         "api.js" "bytes.js" "chart.js" "dom.js" "format.js" "history.js" "main.js" "reader.js" "table.js" "widgets.js"
         "pages/group.js" "pages/groups.js" "pages/message.js" "pages/messages.js" "pages/overview.js" "pages/sign-in.js"
-        "pages/topic.js" "pages/topics.js"
+        "pages/tenants.js" "pages/topic.js" "pages/topics.js"
         "action.js" "form.js" "search.js" "pages/access.js" "pages/create-topic.js" "pages/produce.js" "pages/reset-group.js"
         "pages/mirrors.js" "pages/queue.js" "pages/search.js" "pages/settings.js" "pages/transactions.js"
         "diff.js" "pages/change-rights.js" "pages/change-topic.js" "pages/delete-group.js" "pages/schemas.js"

@@ -5,6 +5,7 @@ use imprint_node_core::Core;
 use imprint_proto::v1::{self, ClientGrouping};
 use serde::Deserialize;
 use serde_json::Value;
+use std::time::Duration;
 
 const MAX_ROWS: u32 = 2000;
 
@@ -50,5 +51,7 @@ pub(super) async fn list(
         include_ended: grouping != ClientGrouping::Unspecified,
         ..Default::default()
     };
+    let window = Duration::from_millis(query.window_ms.into());
+    let context = &super::within(super::TIMEOUT + window, context);
     Ok(json::listing(&core.call(request, context).await?))
 }

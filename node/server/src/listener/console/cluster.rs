@@ -62,6 +62,7 @@ pub(super) async fn describe(core: &Core, context: &CallContext) -> Value {
             "partitions": topic.partitions.len(),
             "replication": topic.replication,
             "health": unwell(topic, &leaders),
+            "refusal": core.node.check_tenant_space(&state, &topic.name).err().map(|failure| failure.message),
             "bytes_in": activity.bytes_in,
             "bytes_out": activity.bytes_out,
             "stored_bytes": figure::to_json(stored(topic, activity.stored_bytes)),
@@ -70,7 +71,7 @@ pub(super) async fn describe(core: &Core, context: &CallContext) -> Value {
     });
     let lags = snapshot.lags.iter();
     let lags =
-        lags.map(|(group, lag)| json!({ "group": group, "topics": lag.topics, "lag": figure::to_json(lag.messages) }));
+        lags.map(|(group, lag)| json!({ "group": group, "topics": lag.topics, "lag": figure::to_json(lag.messages), "kept": lag.kept }));
     let details = snapshot.nodes.as_ref().map(|activities| {
         let members = state.member_addresses().into_keys().map(NodeId);
         let joining = members.filter(|id| !state.nodes.contains_key(id));
@@ -187,4 +188,23 @@ fn kafka_listeners(state: &ControllerState, id: NodeId) -> BTreeMap<&str, &str> 
 pub(super) async fn links(core: &Core, context: &CallContext) -> Result<Value, Failure> {
     let listed = core.call(v1::ListLinksRequest::default(), context).await?;
     Ok(listed.links.iter().map(link_view::value).collect())
+}
+
+/// Those that the caller may see.
+pub(super) async fn tenants(core: &Core, context: &CallContext) -> Result<Value, Failure> {
+    let listed = core
+        .call(v1::ListTenantsRequest::default(), context)
+        .await?;
+    let tenants = listed.tenants.iter().filter_map(|usage| {
+        let tenant = usage.tenant.as_ref()?;
+        Some(json!({
+            "prefix": tenant.prefix,
+            "is_full": usage.state() == v1::TenantState::Full,
+            "bytes": figure::to_json(usage.bytes.unwrap_or_default()),
+            "max_bytes": tenant.max_bytes,
+            "partitions": usage.partitions,
+            "max_partitions": tenant.max_partitions,
+        }))
+    });
+    Ok(tenants.collect())
 }

@@ -4,7 +4,7 @@ use super::{After, Named};
 use crate::{failure::Failure, request::CallContext, support::figure::to_json};
 use imprint_node_core::{
     Core,
-    views::{group as group_view, queue as queue_view},
+    views::{group as group_view, queue as queue_view, standstill},
 };
 use imprint_proto::v1;
 use serde_json::{Value, json};
@@ -47,11 +47,17 @@ pub(super) async fn describe(
             "lag_ms": one.lag_ms,
         })
     });
+    // The page shows in another way that a group has no members.
+    let problems = if group.members.is_empty() {
+        Vec::new()
+    } else {
+        group_view::problems(&group)
+    };
     Ok(json!({
         "queue": false,
         "lag": to_json(group_view::lag(&group)),
     "oldest_ms": to_json(group_view::oldest_unread_ms(&group)),
-    "problems": group_view::problems(&group),
+    "problems": standstill::with_problems(&standstill::of_group(&group), problems),
     "generation": group.generation,
         "coordinator": group.coordinator_node.to_string(),
         "may_reset": super::actions::may_reset(core, &group.group, context),
@@ -111,20 +117,23 @@ async fn describe_queue(
             "dead_letter_topic": settings.dead_letter_topic,
             "backoff_ms": settings.backoff.as_ref().map_or(&settings.default_backoff_ms, |own| &own.pauses_ms),
             "drops_exhausted": settings.drop_exhausted.unwrap_or(true),
+            "keeps_rejected": settings.keeps_rejected,
             "delay_ms": settings.delay_ms(),
             "ordered": settings.order() == v1::QueueOrder::Key,
         })
     });
     let totals = queue_view::Totals::of(&queue);
-    Ok(json!({ "queue": true,
+    Ok(json!({
+        "queue": true,
     "backlog": to_json(totals.backlog),
     "in_flight": to_json(totals.in_flight),
     "redeliveries": to_json(totals.redeliveries),
     "blocked": to_json(totals.blocked),
+        "blockers": totals.blockers.value(),
     "kept": to_json(totals.kept),
     "not_due": to_json(totals.waiting + totals.delayed),
     "next_due_ms": queue_view::next_due_ms(&queue),
-    "problems": queue_view::problems(&queue),
+    "problems": standstill::with_problems(&standstill::of_queue(&queue), queue_view::problems(&queue)),
         "may_reset": super::actions::may_reset(core, &queue.group, context),
         "may_delete": super::actions::may_delete_group(core, &queue.group, context),
         "coordinator": queue.coordinator_node.to_string(),

@@ -8,7 +8,7 @@ use super::{
 use crate::{
     failure::Failure,
     schema_codecs::{Part, Parts},
-    support::{decimal, scalars::scalar_text},
+    support::{decimal, instant, scalars::scalar_text},
 };
 use imprint_client::{KEY_HEADER, Record};
 use imprint_proto::kafka::EXTRA_HEADER;
@@ -79,7 +79,10 @@ impl Matcher {
             return Err(invalid(message));
         }
         let bound = filter.text.trim();
-        if filter.side.is_some() && !is_time(bound) && decimal::compare(bound, "0").is_none() {
+        if filter.side.is_some()
+            && instant::compare(bound, bound).is_none()
+            && decimal::compare(bound, "0").is_none()
+        {
             return Err(invalid(format!(
                 "{bound:?} is neither a number such as 1000.5 nor a time such as 2025-01-31T23:59"
             )));
@@ -105,6 +108,17 @@ impl Matcher {
         }
     }
 
+    /// An excerpt with the match. JSON may spell any character as an escape.
+    fn find_in(&self, bytes: &[u8], doubt: Doubt) -> Option<Value> {
+        if let Some(at) = self.find(bytes) {
+            return Some(excerpt(bytes, at));
+        }
+        memchr::memchr_iter(b'\\', bytes)
+            .find(|at| matches!(bytes.get(at + 1), Some(b'u' | b'/')))?;
+        let plain = parsed(bytes, doubt)?.to_string();
+        Some(excerpt(plain.as_bytes(), self.find(plain.as_bytes())?))
+    }
+
     /// If the record matches, its preview with the part of the value or the header that does. `doubt` gets the reason why a
     /// field could not be compared.
     pub fn preview(&self, record: &Record<'_>, parts: &Parts, doubt: Doubt) -> Option<Value> {
@@ -116,7 +130,7 @@ impl Matcher {
         };
         let key = text_of(Part::Key).or(record.key().map(Cow::from));
         let value = text_of(Part::Value).unwrap_or(record.payload().into());
-        let in_key = |key: &[u8]| self.find(key).map(|_| (Value::Null, Value::Null));
+        let mut in_key = |key: &[u8]| self.find_in(key, doubt).map(|_| (Value::Null, Value::Null));
         let (label, excerpt) = match self.filter.field {
             Field::Tombstone if record.is_tombstone() => in_key(key.as_deref().unwrap_or_default()),
             Field::Tombstone => None,
@@ -125,7 +139,7 @@ impl Matcher {
                 .as_deref()
                 .filter(|_| self.looks_at(Part::Key))
                 .and_then(in_key))
-            .or_else(|| self.in_value(record, &value))
+            .or_else(|| self.in_value(record, &value, doubt))
             .or_else(|| self.in_header(record)),
         }?;
         let mut preview = message(record, PREVIEW_BYTES, PREVIEW_BYTES);
@@ -138,20 +152,17 @@ impl Matcher {
         Some(preview)
     }
 
-    fn in_value(&self, record: &Record<'_>, value: &[u8]) -> Option<Found> {
+    fn in_value(&self, record: &Record<'_>, value: &[u8], doubt: Doubt) -> Option<Found> {
         let is_searched = self.looks_at(Part::Value) && !record.is_tombstone();
-        let at = is_searched.then_some(value).and_then(|it| self.find(it))?;
-        Some((Value::Null, excerpt(value, at)))
+        Some((
+            Value::Null,
+            self.find_in(is_searched.then_some(value)?, doubt)?,
+        ))
     }
 
     fn in_field(&self, value: &[u8], doubt: Doubt) -> Option<Found> {
-        // Its tree takes tens of times its size.
-        if value.len() > MAX_RECORD_BYTES {
-            *doubt = Some("the value is too large to read its fields");
-            return None;
-        }
-        let (parsed, path) = (serde_json::from_slice(value).ok()?, &self.filter.path);
-        let found = self.at_path(&parsed, path, doubt)?;
+        let path = &self.filter.path;
+        let found = self.at_path(&parsed(value, doubt)?, path, doubt)?;
         Some((cut(path.as_bytes(), PREVIEW_BYTES), found))
     }
 
@@ -178,8 +189,10 @@ impl Matcher {
             (Some(number), Ok(wanted)) if field.is_f64() => number.partial_cmp(&wanted),
             _ => decimal::compare(&text, wanted),
         };
-        let by_time = (is_time(&text) && is_time(wanted)).then(|| text.as_str().cmp(wanted));
-        let at = match (self.filter.side, order.or(by_time)) {
+        let at = match (
+            self.filter.side,
+            order.or_else(|| instant::compare(&text, wanted)),
+        ) {
             (Some(side), Some(order)) => (order as i8 == side as i8).then_some(0),
             (None, Some(Ordering::Equal)) => Some(0),
             (None, None) if !(field.is_number() && self.filter.whole) => self.find(text.as_bytes()),
@@ -212,13 +225,24 @@ impl Matcher {
     }
 }
 
-/// Whether it starts as a date or a time of ISO 8601, which sort as text.
-fn is_time(text: &str) -> bool {
-    let bytes = text.as_bytes();
-    matches!(
-        bytes,
-        [b'0'..=b'9', _, _, _, b'-', ..] | [b'0'..=b'9', _, b':', ..]
-    )
+/// Has a doubt about what begins as JSON and cannot be read.
+fn parsed(bytes: &[u8], doubt: Doubt) -> Option<Value> {
+    let text = bytes
+        .strip_prefix("\u{feff}".as_bytes())
+        .unwrap_or(bytes)
+        .trim_ascii_start();
+    // Its tree takes tens of times its size.
+    let result = match text.len() > MAX_RECORD_BYTES {
+        true => Err("the value is too large to read its fields"),
+        false => serde_json::from_slice(text).map_err(|_| "the value is not valid JSON"),
+    };
+    result
+        .inspect_err(|why| {
+            *doubt = matches!(text.first(), Some(b'{' | b'['))
+                .then_some(*why)
+                .or(*doubt)
+        })
+        .ok()
 }
 
 impl Filter {

@@ -14,15 +14,16 @@ use crate::{
     support::fan_out::join_all,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
-use imprint_client::{KEY_HEADER, NewMessage, Record, records_of};
+use imprint_client::{KEY_HEADER, Record, records_of};
 use imprint_node_core::{Core, Polled, access::Direction};
 use imprint_proto::{
     batch::{StampedBatch, TransactionFilter, batches_in},
+    kafka::{EXTRA_HEADER, visit_headers},
     v1::{self, position::At},
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, convert::Infallible, time::Duration};
 
 /// Partitions in one request.
 const MAX_READS: usize = 32;
@@ -223,22 +224,25 @@ pub(super) async fn get(
             format!("partition {topic}/{partition} has no committed message at offset {offset}");
         return Err(Failure::new(Reason::OffsetOutOfRange, message));
     };
-    let headers = || {
-        record
-            .typed_headers()
-            .filter(|header| header.key != KEY_HEADER.as_bytes())
-            .filter(|header| header.decoded() != NewMessage::tombstone_header())
-    };
-    let shown = headers().take(MAX_HEADERS).map(|header| {
-        json!({
-            "name": cut(header.key, PREVIEW_BYTES),
-            "kind": header.value_kind.name(),
-            "value": cut(header.value, FIELD_BYTES),
-        })
-    });
+    let (mut shown, mut count) = (Vec::new(), 0);
+    let Ok(()) = visit_headers::<_, Infallible>(
+        || record.typed_headers(),
+        |header, is_null| {
+            let is_own =
+                header.key == KEY_HEADER.as_bytes() || header.key == EXTRA_HEADER.as_bytes();
+            count += usize::from(!is_own);
+            shown.extend((!is_own && count <= MAX_HEADERS).then(|| {
+                json!({
+                    "name": cut(header.key, PREVIEW_BYTES),
+                    "kind": header.value_kind.name(),
+                    "value": (!is_null).then(|| cut(header.value, FIELD_BYTES)),
+                })
+            }));
+            Ok(())
+        },
+    );
     let mut detail = message(&record, FIELD_BYTES, VALUE_BYTES);
-    detail["headers"] = shown.collect();
-    detail["header_count"] = headers().count().into();
+    (detail["headers"], detail["header_count"]) = (shown.into(), count.into());
     detail["producer_time_us"] = record.origin_timestamp_us.into();
     let all = vec![Undecoded::new(&record, detail)];
     let mut all = decode::finish(core, all, [FIELD_BYTES, VALUE_BYTES], context).await?;

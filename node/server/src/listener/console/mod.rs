@@ -75,6 +75,7 @@ enum Endpoint {
     Transactions,
     Transaction,
     Mirrors,
+    Tenants,
     Clients,
     Access,
     Review,
@@ -107,6 +108,7 @@ pub(super) fn routes() -> Vec<(&'static str, MethodRouter<Arc<Core>>)> {
         ("/console/api/transactions", Endpoint::Transactions),
         ("/console/api/transaction", Endpoint::Transaction),
         ("/console/api/mirrors", Endpoint::Mirrors),
+        ("/console/api/tenants", Endpoint::Tenants),
         ("/console/api/clients", Endpoint::Clients),
         ("/console/api/access", Endpoint::Access),
         ("/console/api/review", Endpoint::Review),
@@ -166,6 +168,13 @@ async fn respond(core: Arc<Core>, endpoint: Endpoint, request: Request) -> Respo
 async fn call(core: &Arc<Core>, endpoint: Endpoint, request: Request) -> Result<Value, Failure> {
     let (mut request, body) = request.into_parts();
     same_origin::check(core, &request.headers)?;
+    // A page that has just opened only asks whether it needs credentials, which is no failed login.
+    if matches!(endpoint, Endpoint::Session)
+        && core.node.access.is_required()
+        && !super::http::has_credentials(&request)
+    {
+        return Err(Subreason::Unauthenticated.failure("this node needs a login"));
+    }
     let context = &super::http::log_in(core, &mut request, TIMEOUT).await?;
     let query = request.uri.query().unwrap_or_default();
     let handler = match endpoint {
@@ -185,6 +194,7 @@ async fn call(core: &Arc<Core>, endpoint: Endpoint, request: Request) -> Result<
         Endpoint::Transactions => transactions::list(core, parse(query)?, context).boxed(),
         Endpoint::Transaction => transactions::describe(core, parse(query)?, context).boxed(),
         Endpoint::Mirrors => cluster::links(core, context).boxed(),
+        Endpoint::Tenants => cluster::tenants(core, context).boxed(),
         Endpoint::Clients => clients::list(core, parse(query)?, context).boxed(),
         Endpoint::Access => access::describe(core, context).boxed(),
         Endpoint::Review => actions::review(core, read(body).await?, context).boxed(),

@@ -33,6 +33,11 @@ pub(super) struct NewMessage {
     key_subject: String,
     #[serde(default)]
     value_subject: String,
+    /// Empty for a Protobuf schema's first.
+    #[serde(default)]
+    key_message: String,
+    #[serde(default)]
+    value_message: String,
     plan: Option<Plan>,
 }
 
@@ -87,7 +92,16 @@ async fn encoded(
     let request = request_for_latest(subject);
     let codec = core.schemas.codec(request, context).await?;
     let id = codec.id;
-    let encode = move || codec.encode(part, None, text.as_bytes());
+    let message = [&new.key_message, &new.value_message][part as usize]
+        .trim()
+        .to_owned();
+    let encode = move || {
+        codec.encode(
+            part,
+            Some(message.as_str()).filter(|name| !name.is_empty()),
+            text.as_bytes(),
+        )
+    };
     Ok((core.node.compute(u64::MAX, encode).await??, Some(id)))
 }
 

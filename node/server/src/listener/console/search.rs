@@ -77,6 +77,7 @@ async fn offsets(
         topic: query.topic.clone(),
         partitions: vec![partition],
         at_node: None,
+        with_transactions: false,
     };
     let log = core.call(request, context).await?.partitions.pop();
     let log = log.unwrap_or_default();

@@ -30,7 +30,10 @@ use tokio_util::sync::CancellationToken;
 use tonic::{
     Code, Status,
     body::Body,
-    codegen::http::{HeaderMap, Request, Response, header::USER_AGENT},
+    codegen::http::{
+        HeaderMap, Request, Response, StatusCode,
+        header::{CONTENT_TYPE, USER_AGENT},
+    },
 };
 use tower::{Layer, Service};
 
@@ -85,6 +88,7 @@ impl<S> Service<Request<Body>> for Observed<S>
 where
     S: Service<Request<Body>, Response = Response<Body>> + Clone + Send + 'static,
     S::Future: Send,
+    S::Error: Send,
 {
     type Response = Response<Body>;
     type Error = S::Error;
@@ -95,6 +99,13 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
+        // A plain HTTP client would take gRPC's status 200 for success.
+        let kind = request.headers().get(CONTENT_TYPE);
+        if !kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
+            let mut response = Response::new(Body::empty());
+            *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
+            return Box::pin(std::future::ready(Ok(response)));
+        }
         let metrics = Arc::clone(&self.observe.metrics);
         let path = request.uri().path().to_string();
         let client = request.extensions().get::<Caller>();

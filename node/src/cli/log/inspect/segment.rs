@@ -251,7 +251,7 @@ fn frame_value(batch: &StampedBatch, frame: &FrameView<'_>, whole: bool) -> Valu
         "type": "message",
         "offset": frame.offset(batch.base_offset()),
         "id": format!("{:032x}", frame.id),
-        "origin_timestamp_us": frame.origin_timestamp(batch.header().origin_timestamp),
+        "origin_timestamp_us": imprint_proto::kafka::producer_time_us(frame, batch.header().origin_timestamp),
         "timestamp_delta_us": frame.timestamp_delta,
         "payload_bytes": frame.payload.len(),
         "user_headers_bytes": frame.user_headers.len(),

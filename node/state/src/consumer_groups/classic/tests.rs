@@ -113,6 +113,7 @@ fn native_command(random: &mut StdRng) -> Command {
             client: String::new(),
             session_timeout_ms: 1000,
             topics: vec![topic()],
+            host: String::new(),
         }),
         false => Command::Leave(LeaveGroup {
             group,

@@ -35,6 +35,7 @@ fn join(group: &str, partitions: u32) -> Command {
         client: String::new(),
         session_timeout_ms: 10_000,
         topics: vec![facts(partitions)],
+        host: String::new(),
     })
 }
 

@@ -23,6 +23,7 @@ fn joined(state: &mut GroupsState, member: &str, static_name: &str, partitions: 
         client: String::new(),
         session_timeout_ms: 10_000,
         topics: vec![facts(partitions)],
+        host: String::new(),
     });
     assert_eq!(state.apply(&join, 1).done, Ok(()));
 }
@@ -160,6 +161,7 @@ fn what_is_too_much_is_refused_and_changes_nothing() {
             client: String::new(),
             session_timeout_ms: 10_000,
             topics: vec![facts(partitions)],
+            host: String::new(),
         })
     };
     let mut state = GroupsState::within(bounds);

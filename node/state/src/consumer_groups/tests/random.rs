@@ -183,6 +183,7 @@ impl World {
             client: "test".into(),
             session_timeout_ms: SESSION_MS as u32,
             topics: topics.collect(),
+            host: String::new(),
         });
         self.clients.insert(id.clone(), Client::default());
         assert_eq!(self.apply(join).done, Ok(()));

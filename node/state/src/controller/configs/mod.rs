@@ -100,6 +100,18 @@ impl ConfigsRecord {
 }
 
 impl ControllerState {
+    /// Each queue with each topic that its settings name.
+    pub fn named_topics(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.sections
+            .configs
+            .groups
+            .iter()
+            .flat_map(|(group, own)| {
+                let named = items(own.get(SHARE_TOPICS.name).map_or("", String::as_str));
+                named.map(move |topic| (group.as_str(), topic))
+            })
+    }
+
     /// Whether this is a registered node's id, or the empty name.
     pub fn has_broker(&self, name: &str) -> bool {
         name.is_empty() || self.nodes.keys().any(|NodeId(id)| id.to_string() == name)

@@ -220,6 +220,7 @@ choices!(Partitioning {
     Murmur2 = "murmur2",
     Crc32 = "crc32",
     Xxh3 = "xxh3",
+    Fnv1a = "fnv1a",
 });
 
 choices!(TimestampType {

@@ -14,6 +14,7 @@ const KEEPING: QueueRules = QueueRules {
     backoff_ms: Vec::new(),
     pauses_abandoned: true,
     keeps_exhausted: true,
+    trims_kept: false,
 };
 
 /// One queue, whose first failure exhausts a message.
@@ -185,4 +186,53 @@ fn kept_messages_travel_with_their_queue_as_far_as_its_log() {
     assert_eq!(needed, Some(crate::version::KEPT_JOBS));
     let queue: Queue = imprint_proto::envelope::decode_checked(exported).unwrap();
     assert_eq!(queue.detached(2).kept.count(0..u64::MAX), 2);
+}
+
+#[test]
+fn a_snapshot_keeps_the_size_of_the_partitions_that_no_worker_has_begun() {
+    let mut state = QueuesState::default();
+    let mut apply = |group: &str, partition_id, change| {
+        let edits = vec![QueueEdit {
+            partition_id,
+            change,
+        }];
+        state.apply(&QueueCommand {
+            group: group.into(),
+            now_us: 0,
+            rules: KEEPING,
+            origin: None,
+            edits,
+        });
+        assert_eq!(QueuesState::from_record(state.record().clone()), state);
+        state.record().clone()
+    };
+    let expect = |start, renews| {
+        let starts = Some([(7, Some(start)), (8, Some(start)), (9, None)].into());
+        QueueChange::Expect(ExpectWorkers { starts, renews })
+    };
+    apply("q", None, expect(3, false));
+    assert_eq!(
+        apply("q", None, expect(5, true)).unbegun["q"],
+        [(7, 3), (8, 3)].into()
+    );
+    let put = PutQueue {
+        queue: Queue::new("t", 0, 6),
+        replaces: false,
+        first_partition_id: None,
+        reaches_back: true,
+    };
+    let record = apply("q", Some(7), QueueChange::Put(put));
+    assert_eq!(
+        (
+            record.groups["q"].queues[&7].start,
+            record.unbegun["q"].len()
+        ),
+        (3, 1)
+    );
+    apply("q", None, QueueChange::Delete(DeleteQueue::ANY));
+    assert!(apply("q", None, expect(5, true)).unbegun.is_empty());
+    assert_eq!(
+        apply("q", None, expect(5, false)).unbegun["q"],
+        [(7, 5), (8, 5)].into()
+    );
 }

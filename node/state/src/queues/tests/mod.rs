@@ -19,6 +19,7 @@ const RULES: QueueRules = QueueRules {
     backoff_ms: Vec::new(),
     pauses_abandoned: true,
     keeps_exhausted: false,
+    trims_kept: false,
 };
 const BACKOFF_MS: [u32; 3] = [0, 700, 2500];
 /// The time between two commands of a random history.
@@ -41,6 +42,7 @@ fn open() -> QueueChange {
         queue,
         replaces: false,
         first_partition_id: None,
+        reaches_back: false,
     })
 }
 
@@ -67,6 +69,7 @@ fn ack(holder: u64, from: u64, to: u64, kind: AckKind) -> QueueChange {
         runs,
         pause_ms: None,
         default_backoff_ms: Vec::new(),
+        keeps_rejected: false,
     })
 }
 
@@ -264,6 +267,7 @@ fn random_change(rng: &mut StdRng, model: &Model) -> QueueChange {
                 runs,
                 pause_ms,
                 default_backoff_ms: Vec::new(),
+                keeps_rejected: false,
             })
         }
         16 => QueueChange::Release(ReleaseHeld { holder }),
@@ -275,6 +279,7 @@ fn random_change(rng: &mut StdRng, model: &Model) -> QueueChange {
         _ => QueueChange::DeadLettered(DeadLettered {
             keeps_exhausted: false,
             ranges: vec![(from, to)],
+            ..DeadLettered::default()
         }),
     }
 }

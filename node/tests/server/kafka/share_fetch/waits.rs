@@ -126,7 +126,8 @@ async fn a_consumer_that_keeps_crashing_meets_the_backoff_until_a_retry_is_asked
 #[tokio::test(flavor = "multi_thread")]
 async fn a_short_retention_is_warned_of_before_the_first_worker() {
     let broker = Broker::start().await;
-    let (client, admin) = (&broker.client, broker.client.admin());
+    let client = &broker.client.accepting(&["outlasts-retention"]);
+    let admin = client.admin();
     let retention = |time: &str| [("retention_ms".to_owned(), time.to_owned())].into();
     let check = |warnings: Vec<String>, expected: usize| {
         let is_about = |text: &&String| text.contains("can expire while they wait");

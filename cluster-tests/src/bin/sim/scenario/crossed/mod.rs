@@ -20,7 +20,7 @@ use crate::history::{self, note, require};
 use crate::plan::crossed::{FORGET_AFTER, Switches};
 use crate::plan::power_loss;
 use crate::random_faults;
-use crate::workload::crossed::{self, operator};
+use crate::workload::crossed::{self, left_out, operator};
 use crate::workload::{Activity, Actor, Shared, admin};
 use crate::world::drive::{flip, group_dir};
 use crate::world::{Host, Machine, Millis, Rng, Service, Stop, World, now};
@@ -142,6 +142,7 @@ impl Run {
         );
         if let Some(host) = standby {
             self.perform("the promotion", operator::promote(self.actor(), host));
+            self.perform("the partial link", left_out::switch(self.actor(), host));
         }
         let verify = self.world.spawn_client(admin::verify(self.actor()));
         self.wait(Convergence, |_| {

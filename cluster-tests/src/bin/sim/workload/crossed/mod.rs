@@ -1,5 +1,6 @@
 //! The clients of `--crossed`. They tell the [ledger](Ledger) what they see, and go on after any error.
 
+pub mod left_out;
 pub mod operator;
 mod readers;
 mod registry;

@@ -223,7 +223,7 @@ pub async fn give_up_history(actor: Actor, partition: Partition) {
     ledger.give_ups += 1;
 }
 
-fn standby_at(actor: &Actor, host: Host) -> Client {
+pub(super) fn standby_at(actor: &Actor, host: Host) -> Client {
     connect(
         &[host],
         &actor.network,
@@ -238,23 +238,27 @@ fn mirrored(actor: &Actor) -> Vec<Partition> {
         .partitions(|log| !log.is_passing && log.retention.is_none())
 }
 
-pub async fn link(actor: Actor, host: Host) {
+pub(super) fn link_to(actor: &Actor, name: &str, topics: Vec<String>) -> v1::CreateLinkRequest {
     let servers = Vec::from_iter(
         actor
             .nodes
             .iter()
             .map(|node| format!("{node}:{CLIENT_PORT}")),
     );
-    let topics = BTreeSet::from_iter(mirrored(&actor).into_iter().map(|it| it.topic));
-    let request = v1::CreateLinkRequest {
-        name: LINK.into(),
+    v1::CreateLinkRequest {
+        name: name.into(),
         source: Some(v1::LinkSource {
             kind: Some(Kind::Imprint(servers.join(","))),
             allow_open: false,
         }),
-        topics: topics.into_iter().collect(),
+        topics,
         ..Default::default()
-    };
+    }
+}
+
+pub async fn link(actor: Actor, host: Host) {
+    let topics = BTreeSet::from_iter(mirrored(&actor).into_iter().map(|it| it.topic));
+    let request = link_to(&actor, LINK, topics.into_iter().collect());
     let mirrors = standby_at(&actor, host).mirrors();
     actor
         .until_served("the link", async || {

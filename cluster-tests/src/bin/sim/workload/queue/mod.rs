@@ -18,6 +18,7 @@ use crate::history::{note, violated};
 use crate::world::{Millis, now};
 
 pub const DEAD_LETTERS: &str = "dead";
+const LATE_BY: Millis = 5_000;
 
 /// What workers of every kind share.
 impl Actor {
@@ -112,8 +113,14 @@ impl Actor {
     }
 }
 
+/// Then messages can be trimmed before any worker has asked for them.
+fn begins_late(settings: Settings) -> bool {
+    settings.order.is_none() && settings.delivery_limit.is_multiple_of(2)
+}
+
 pub async fn set_up(actor: Actor, settings: Settings) {
     actor.model().add_queue(settings);
+    actor.model().queue.is_paused = begins_late(settings);
     create_dead_letter_topic(&actor).await;
     let wanted = v1::QueueSettings {
         lock_ms: Some(settings.lock as u32),
@@ -121,6 +128,7 @@ pub async fn set_up(actor: Actor, settings: Settings) {
         max_in_flight: Some(settings.max_in_flight),
         dead_letter_topic: (!settings.keeps).then(|| DEAD_LETTERS.into()),
         dead_letter_copies: Some(true),
+        topics: Some(actor.topics().join(",")),
         isolation: v1::Isolation::Committed.into(),
         start: Some(v1::queue_settings::Start::Earliest(true)),
         backoff: Some(v1::QueueBackoff {
@@ -178,7 +186,13 @@ pub async fn monitor(actor: &Actor, settings: Settings) {
             create_dead_letter_topic(actor).await;
         }
     };
-    futures_util::join!(describe, create);
+    let begin = async {
+        if begins_late(settings) {
+            sleep(LATE_BY).await;
+            actor.model().queue.is_paused = false;
+        }
+    };
+    futures_util::join!(describe, create, begin);
 }
 
 /// The partitions without a backlog, and the others.
@@ -224,7 +238,45 @@ async fn try_audit(actor: &Actor) -> Result<(), Box<dyn Error>> {
     for partition in &done {
         actor.model().audit_queue(partition);
     }
+    if done.iter().any(|one| one.trimmed > 0) {
+        accept_loss(actor, &done).await;
+    }
     Ok(())
+}
+
+/// It ends the finding about the removed messages, and changes no count of the others.
+async fn accept_loss(actor: &Actor, before: &[v1::QueuePartition]) {
+    let queues = actor.client.queues();
+    let after = loop {
+        let accepted = async {
+            queues
+                .accept_loss(GROUP, None, &[])
+                .await
+                .and(queues.describe(GROUP).await)
+        };
+        match actor.call(accepted).await {
+            Ok(after) => break after.partitions,
+            Err(error) => note!("{actor} accepts no loss: {error}"),
+        }
+        sleep(200).await;
+    };
+    let counts = |one: &v1::QueuePartition| {
+        (
+            one.accepted,
+            one.rejected,
+            one.exhausted,
+            one.redeliveries,
+            one.kept,
+        )
+    };
+    if after.iter().any(|one| one.trimmed > 0)
+        || !after.iter().map(counts).eq(before.iter().map(counts))
+    {
+        violated!(
+            QueueOutcomes,
+            "accepting the loss has turned {before:?} into {after:?}"
+        );
+    }
 }
 
 async fn read_dead_letters(actor: &Actor) -> Result<(), Box<dyn Error>> {

@@ -36,8 +36,6 @@ const PARTS_IN_FLIGHT: usize = 2;
 const MAX_BLOCKING_THREADS: usize = 32;
 /// While requests fail, the credentials and certificates are read again this often.
 const REOPEN_AFTER: Duration = Duration::from_secs(2);
-/// A temporary file that has not changed for this long belongs to no running upload.
-const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 /// Reads and uploads have retries of their own, and a reader should soon hear of an outage.
 const MAX_RETRIES: usize = 2;
 const RETRY_WITHIN: Duration = Duration::from_secs(10);
@@ -69,6 +67,8 @@ struct Client {
     opened: Opened,
     /// `None` for a cloud bucket.
     directory: Option<PathBuf>,
+    /// A temporary file that has not changed for this long belongs to no running upload. An erasure waits as long before it sweeps.
+    abandoned_after: Duration,
     requests: Arc<Requests>,
     has_failed: AtomicBool,
 }
@@ -153,6 +153,7 @@ impl Opener {
         Ok(Client {
             opened,
             directory,
+            abandoned_after: self.settings.get(keys::TIER_TIMEOUT),
             requests: Arc::clone(&self.requests),
             has_failed: AtomicBool::new(false),
         })
@@ -272,8 +273,8 @@ impl Client {
 
     async fn list_page(&self, dir: &Path, token: Option<String>) -> Result<Page, BucketError> {
         if let Some(root) = self.directory.as_ref().filter(|_| dir.parts().count() > 1) {
-            let dir = root.join(dir.as_ref());
-            spawn_blocking(move || tidy(&dir))
+            let (dir, abandoned_after) = (root.join(dir.as_ref()), self.abandoned_after);
+            spawn_blocking(move || tidy(&dir, abandoned_after))
                 .await
                 .map_err(unavailable)?;
         }
@@ -293,10 +294,10 @@ impl Client {
 
 /// Removes the files, named `OBJECT#NUMBER`, that killed uploads left in a partition's directory, and the directory if it is
 /// empty. Best effort. Blocks.
-fn tidy(dir: &std::path::Path) {
+fn tidy(dir: &std::path::Path, abandoned_after: Duration) {
     for file in fs::read_dir(dir).into_iter().flatten().flatten() {
         let age = || file.metadata().ok()?.modified().ok()?.elapsed().ok();
-        if file.file_name().to_string_lossy().contains('#') && age() > Some(ABANDONED_AFTER) {
+        if file.file_name().to_string_lossy().contains('#') && age() > Some(abandoned_after) {
             let _ = fs::remove_file(file.path());
         }
     }
@@ -398,6 +399,20 @@ mod tests {
             Arc::default(),
         );
         (dir, bucket)
+    }
+
+    #[tokio::test]
+    async fn a_listing_removes_what_a_killed_upload_left_once_its_timeout_has_passed() {
+        let (dir, bucket) = directory();
+        let timeout = Settings::default().get(keys::TIER_TIMEOUT);
+        let [killed, running] = ["killed#1", "running#1"].map(|it| dir.path().join("p/1").join(it));
+        fs::create_dir_all(dir.path().join("p/1")).unwrap();
+        fs::write(&running, "a value").unwrap();
+        let file = fs::File::create(&killed).unwrap();
+        let written = file.metadata().unwrap().modified().unwrap();
+        file.set_modified(written - timeout).unwrap();
+        assert_eq!(bucket.list("p/1").await.unwrap(), [""; 0]);
+        assert!(!killed.exists() && running.exists());
     }
 
     #[tokio::test]
